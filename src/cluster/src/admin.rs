@@ -23,8 +23,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::admin_requests::{AdminRequest, JsonResponse, LedGroup};
-use crate::limits::{CONGESTION_ROUND_TRIPS, LEADERS_INTERVAL, VIEW_TIMEOUT};
+use crate::admin_requests::{AdminRequest, JsonResponse, NodeReport};
+use crate::limits::{CONGESTION_ROUND_TRIPS, VIEW_TIMEOUT};
 
 /// Executes the admin requests that are addressed to this node.
 pub(crate) trait AdminHandler: Send + Sync {
@@ -156,17 +156,13 @@ impl AdminClient {
     pub(crate) async fn nodes_with_free_space(&self) -> BTreeSet<NodeId> {
         let Some(metadata) = self.requests.router.metadata() else { return BTreeSet::new() };
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
-        let views = self.call_nodes::<NodeView>(others.collect(), &AdminRequest::Node, VIEW_TIMEOUT).await;
-        let has_free_space = |view: &NodeView| view.disk_full.is_none() && view.state == "active";
-        views.into_iter().filter_map(|(node, view)| has_free_space(&view).then_some(node)).collect()
+        let reports = self.query_reports(others.collect()).await;
+        reports.into_iter().filter_map(|(node, report)| report.has_free_space().then_some(node)).collect()
     }
 
-    /// Returns the groups led by each of these nodes, omitting nodes that do not respond in time.
-    pub(crate) async fn query_led_groups(
-        &self,
-        nodes: impl Iterator<Item = &NodeId>,
-    ) -> BTreeMap<NodeId, Vec<LedGroup>> {
-        self.call_nodes(nodes.copied().collect(), &AdminRequest::Led, LEADERS_INTERVAL).await
+    /// Returns the current reports of these nodes, omitting nodes that do not respond in time.
+    pub(crate) async fn query_reports(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, NodeReport> {
+        self.call_nodes(nodes, &AdminRequest::Report, VIEW_TIMEOUT).await
     }
 }
 

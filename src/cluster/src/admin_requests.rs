@@ -21,8 +21,8 @@ use crate::backup_repository::SavedSlots;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     Node,
-    /// Returns the node's `Resources`.
-    Resources,
+    /// Returns the node's `NodeReport`, for a decision that needs a newer one than the published one.
+    Report,
     /// Returns the node's `SettingView`s.
     Settings,
     /// Returns the `Event`s that the node has.
@@ -92,7 +92,6 @@ pub(crate) enum AdminRequest {
         limit: usize,
         bytes_min: u64,
     },
-    Led,
     Group {
         group: GroupId,
         digest: bool,
@@ -172,16 +171,25 @@ impl AdminRequest {
 /// The response to an admin request.
 pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
 
-/// What the responding node can provide.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Resources {
+/// What a node can provide, and which groups it leads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeReport {
+    pub(crate) is_stopping: bool,
     pub(crate) disk_shortage: Option<Shortage>,
     pub(crate) capacity: Capacity,
     /// The memory that each of its data groups uses, in bytes.
     pub(crate) group_bytes: Vec<(GroupId, u64)>,
+    pub(crate) led: Vec<LedGroup>,
 }
 
-/// A group that the responding node leads.
+impl NodeReport {
+    /// Returns whether the node is not shutting down and has free disk space.
+    pub(crate) fn has_free_space(&self) -> bool {
+        !self.is_stopping && self.disk_shortage.is_none()
+    }
+}
+
+/// A group that the reporting node leads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LedGroup {
     pub(crate) group: GroupId,
@@ -202,9 +210,9 @@ pub(crate) struct LedGroup {
 /// Returns a group's leader from the nodes' reports. If several claim it, the highest term wins.
 pub(crate) fn leader_of(
     group: GroupId,
-    responses: &BTreeMap<NodeId, Vec<LedGroup>>,
+    reports: &BTreeMap<NodeId, NodeReport>,
 ) -> Option<(NodeId, &LedGroup)> {
-    let all = responses.iter().flat_map(|(&node, led)| led.iter().map(move |led| (node, led)));
+    let all = reports.iter().flat_map(|(&node, report)| report.led.iter().map(move |led| (node, led)));
     let leading = all.filter(|(_, led)| led.group == group);
     leading.max_by_key(|(_, led)| led.term)
 }

@@ -13,7 +13,7 @@ use quorate_node::deadline::deadline_in;
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -25,6 +25,7 @@ use crate::health::consistency::ConsistencyChecks;
 use crate::health::events::Events;
 use crate::health::key_stats::KeyReports;
 use crate::health::metrics_history::MetricsHistory;
+use crate::health::node_reports::NodeReports;
 use crate::health::resource_monitor::NodeMonitor;
 use crate::health::status::Status;
 use crate::limits::SLOW_LOG_SHARED_MAX;
@@ -63,6 +64,7 @@ pub(crate) struct ControlPlane {
     pub(crate) history: Arc<MetricsHistory>,
     pub(crate) key_reports: KeyReports,
     pub(crate) quotas: Arc<Quotas>,
+    pub(crate) reports: Arc<NodeReports>,
     pub(crate) availability: Arc<Availability>,
     pub(crate) status: Arc<Status>,
     pub(crate) sentinel: Arc<Sentinel>,
@@ -89,7 +91,12 @@ impl ControlPlane {
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
             let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
-            let availability = Arc::new(Availability::new(&node, admin.clone(), loads.clone()));
+            let reports = Arc::new(NodeReports {
+                node: node.clone(),
+                loads: loads.clone(),
+                published: watch::Sender::default(),
+            });
+            let availability = Arc::new(Availability::new(&node, reports.clone()));
             let migration = Arc::new(Migration::new(
                 &node,
                 availability.clone(),
@@ -169,6 +176,7 @@ impl ControlPlane {
                 history,
                 key_reports,
                 quotas,
+                reports,
                 availability,
                 status,
                 sentinel,
@@ -183,7 +191,7 @@ impl ControlPlane {
     async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
         match request {
             AdminRequest::Node => json_response(&self.status.own_view()),
-            AdminRequest::Resources => json_response(&self.monitor.own_resources()),
+            AdminRequest::Report => json_response(&self.reports.own()),
             AdminRequest::Settings => json_response(&self.settings.own_views()),
             AdminRequest::Events => json_response(&self.events.own()),
             AdminRequest::AddEvents { events } => {
@@ -219,7 +227,6 @@ impl ControlPlane {
             AdminRequest::BigKeys { group, from, limit, bytes_min } => {
                 json_response(&self.key_reports.big_keys_step(group, from, limit, bytes_min)?)
             }
-            AdminRequest::Led => json_response(&self.availability.led_groups()),
             AdminRequest::Group { group, digest } => {
                 json_response(&self.storage.replica(group)?.status().view(digest))
             }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-/// How often a node polls the others for the groups that they lead, and how long it waits for their
-/// responses.
-pub const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
+pub use quorate_node::limits::REPORT_INTERVAL;
 
 /// Initial interval at which a node queries its peers for the addresses of unreachable nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
@@ -178,19 +176,19 @@ pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a leader must report a lagging replica before the idle groups of its node test that node's disk.
 /// Every election causes shorter reports.
-pub const LAG_PROBED_AFTER: Duration = LEADERS_INTERVAL.saturating_mul(2);
+pub const LAG_PROBED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// How long a node's replica of the meta group must be reported as lagging before placement treats the node
 /// as down. A node that has just started catches up sooner.
-pub const LAG_FAILED_AFTER: Duration = LEADERS_INTERVAL.saturating_mul(4);
+pub const LAG_FAILED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(4);
 
 /// How often a learner may catch up and fall behind again before its promotion fails.
 pub const PROMOTION_ATTEMPTS_MAX: usize = 5;
 
-/// Replaces [`LEADERS_INTERVAL`] while a group is unavailable.
+/// Replaces [`REPORT_INTERVAL`] while a group is unavailable.
 pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shortest time between two of those polls, however often the metadata and the peers change.
+/// The shortest time between two of those checks, however often the metadata and the peers change.
 pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power

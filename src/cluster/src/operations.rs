@@ -145,8 +145,12 @@ impl Operations {
         metadata: &ClusterMetadata,
         is_meta_leader: bool,
     ) -> Result<()> {
-        let is_silent =
-            |node| self.storage.transport.last_contact(node).is_some_and(|for_| for_ > OPERATOR_SILENT_MAX);
+        let is_silent = |node| {
+            self.storage
+                .transport
+                .last_contact(node)
+                .is_some_and(|for_| for_ > self.storage.transport.scaled(OPERATOR_SILENT_MAX))
+        };
         let is_over = |operation: &&Operation| match operation.by {
             Some(node) if node == self.storage.id => !operation.id.starts_with(&self.run_id),
             node => is_meta_leader && node.is_some_and(is_silent),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
@@ -25,7 +25,7 @@ use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
-use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, leader_of};
+use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, NodeReport, leader_of};
 use crate::health::availability::Availability;
 use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::load_stats::GroupLoads;
@@ -244,15 +244,10 @@ impl Rebalancer {
     }
 
     async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
-        let (mut with_free_space, led) =
-            join(self.admin.nodes_with_free_space(), self.admin.query_led_groups(metadata.nodes.keys()))
-                .await;
-        if !self.storage.is_draining() && self.storage.disk.state().full.is_none() {
-            with_free_space.insert(self.storage.id);
-        }
+        let reports = self.admin.query_reports(metadata.nodes.keys().copied().collect()).await;
         let groups = metadata.groups.iter().map(|(&id, named)| {
             let (leader, reported) =
-                leader_of(id, &led).filter(|(_, reported)| !reported.lacks_quorum).unzip();
+                leader_of(id, &reports).filter(|(_, reported)| !reported.lacks_quorum).unzip();
             // Prefer the leader's report: the metadata also lists learners and may be stale.
             let voters = reported
                 .map(|reported| &reported.voters)
@@ -271,7 +266,8 @@ impl Rebalancer {
                 },
             )
         });
-        let nodes = self.placed_nodes(metadata, |node| with_free_space.contains(&node));
+        let nodes =
+            self.placed_nodes(metadata, |node| reports.get(&node).is_some_and(NodeReport::has_free_space));
         Placement {
             replication_factor: metadata.replication_factor,
             nodes,

@@ -21,7 +21,7 @@ use quorate_node::metadata::ClusterMetadata;
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
-use crate::admin_requests::{AdminRequest, Resources};
+use crate::admin_requests::{AdminRequest, NodeReport};
 use crate::limits::VIEW_TIMEOUT;
 
 /// New values by the names of their settings. `None` returns a setting to the value that each node was
@@ -158,7 +158,7 @@ impl Settings {
             .nodes
             .into_keys()
             .filter(|&node| self.node.storage().is_alive(node));
-        let resources = self.admin.call_nodes(nodes.collect(), &AdminRequest::Resources, VIEW_TIMEOUT).await;
+        let resources = self.admin.query_reports(nodes.collect()).await;
         let mut validated = Vec::new();
         for (name, text) in changes {
             validated.push(validate(name, text.as_deref(), tiny_memory, &resources)?);
@@ -193,7 +193,7 @@ fn validate(
     name: &str,
     text: Option<&str>,
     tiny_memory: TinyMemory,
-    nodes: &BTreeMap<NodeId, Resources>,
+    nodes: &BTreeMap<NodeId, NodeReport>,
 ) -> Result<Change> {
     let invalid = |error: &dyn std::fmt::Display| {
         invalid_value(format!("{name} {:?}: {error}", text.unwrap_or_default()))

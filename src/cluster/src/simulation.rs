@@ -60,7 +60,7 @@ impl ClusterNode {
         let node = config.id;
         let listen = config.peer;
         let net = Net::Simulated(net);
-        let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(config.heartbeat);
+        let heartbeat_interval = std::time::Duration::from_millis(config.heartbeat);
         let transport =
             Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
         copy_check::respond_to_copies(&identity.identity, &transport)?;

@@ -14,7 +14,6 @@ use quorate_common::task_supervision::count_panics;
 use quorate_group::{
     AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, SnapshotThrottle, settings, watch_leader_progress,
 };
-use quorate_net::limits::peer_heartbeat_interval;
 use quorate_net::tls::Security;
 use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_node::Node;
@@ -78,7 +77,7 @@ impl ClusterNode {
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let node = config.id;
         let listen = config.peer;
-        let heartbeat_interval = peer_heartbeat_interval(config.heartbeat);
+        let heartbeat_interval = Duration::from_millis(config.heartbeat);
         let transport = Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval })
             .await
             .with_context(|| format!("listening for peers on {listen}"))?;
@@ -215,7 +214,7 @@ impl ControlPlane {
         let transport = storage.transport.clone();
         self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
         self.spawn("availability", self.availability.clone().run());
-        self.spawn("peer disk monitor", self.monitor.clone().watch_peer_disks());
+        self.spawn("node report", self.reports.clone().run());
         self.spawn("node monitor", self.monitor.clone().watch_local());
         self.spawn("metrics history", self.history.clone().run());
         self.spawn("events", self.events.clone().run());

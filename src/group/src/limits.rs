@@ -152,7 +152,7 @@ pub const TICK_RETRY: Duration = Duration::from_millis(50);
 /// Maximum number of snapshot messages of one group that wait to be written.
 pub const SNAPSHOT_MESSAGES_QUEUED_MAX: usize = 2 * SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 /// A leader counts as alive if a message from it arrived within this time. If this node is the leader, a
-/// quorum must have responded within this time.
+/// quorum must have responded within this time. Three heartbeats apply instead if they take longer.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(2);
 /// A voter counts as healthy if it acknowledged a heartbeat within this time, plus two round trips.
 pub const VOTER_ACKED_WITHIN: Duration = Duration::from_millis(500);

@@ -118,7 +118,8 @@ impl ReplicaStatus {
         } else {
             self.inbound.silence_of(leader)?.max(self.leadership.transport.unreachable_for(leader))
         };
-        (silent < HEALTHY_WITHIN).then_some(leader)
+        let heartbeat = Duration::from_millis(self.leadership.raft.config().heartbeat_interval);
+        (silent < HEALTHY_WITHIN.max(3 * heartbeat)).then_some(leader)
     }
 
     /// Returns the time since this leader sent the newest append that a quorum has acknowledged.
@@ -317,8 +318,9 @@ impl ReplicaStatus {
     /// Returns whether a replica acknowledged a heartbeat of this leader within `window`, excluding
     /// the two round trips by which even a prompt replica's acknowledgement is old.
     pub(crate) fn acked_within(&self, metrics: &GroupMetrics, node: NodeId, window: Duration) -> bool {
+        let transport = &self.leadership.transport;
         self.acked_ago(metrics, node)
-            .is_some_and(|ago| ago < window + 2 * self.leadership.transport.round_trip(node))
+            .is_some_and(|ago| ago < transport.scaled(window) + 2 * transport.round_trip(node))
     }
 
     /// Returns the time since this leader sent the newest heartbeat that a replica acknowledged.

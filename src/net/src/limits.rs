@@ -25,12 +25,17 @@ pub const TLS_LINGER_BYTES_MAX: usize = 1 << 20;
 pub const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The send buffer of a client connection that is about to close, in bytes. Kernels allow no less.
 pub const CLOSING_SEND_BUFFER_BYTES: usize = 2048;
-/// Returns the interval of node-to-node heartbeats: half of the Raft heartbeat interval, which is given in
-/// ms.
-pub const fn peer_heartbeat_interval(heartbeat_ms: u64) -> Duration {
-    let interval_ms = heartbeat_ms / 2;
-    Duration::from_millis(if interval_ms == 0 { 1 } else { interval_ms })
+/// The default of `--heartbeat`.
+pub const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(100);
+/// Extends a timeout of failure detection in proportion, if the heartbeat is slower than the default.
+pub fn scaled(timeout: Duration, heartbeat: Duration) -> Duration {
+    if heartbeat <= HEARTBEAT_DEFAULT {
+        return timeout;
+    }
+    timeout.mul_f64(heartbeat.div_duration_f64(HEARTBEAT_DEFAULT))
 }
+/// How long two nodes keep the full rate of status messages after one of them has last needed it.
+pub const MONITORED_FOR: Duration = Duration::from_secs(3);
 /// A link whose round trip exceeds this many ms is slow: routes and leaderships avoid it if they can, and
 /// `quorate doctor` reports it. The limit leaves a margin for jitter above the supported 200 ms.
 pub const ROUND_TRIP_SLOW_MS: u32 = 300;

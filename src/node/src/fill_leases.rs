@@ -148,6 +148,7 @@ impl FillLeases<'_> {
     /// Waits until the node that owns a lease is down. Never completes for the lease of a client.
     async fn await_owner_down(&self, owner: &str) {
         let Ok(node) = owner.parse::<NodeId>() else { return std::future::pending().await };
+        self.node.storage().transport.monitor(node);
         self.node.inner.requests.router.await_health(node, |health| health.state == PeerState::Down).await;
     }
 

@@ -227,10 +227,10 @@ pub const DISK_COPIES_COUNTED_BELOW_BYTES: usize = 1 << 30;
 pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often it checks the memory meanwhile.
 pub const HEAP_WAIT_POLL: Duration = Duration::from_millis(2);
+/// How often a node looks for changes of its report that no event announces, such as a full disk.
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest id of a cluster in a mirrored state, in bytes. Real ones have 32.
 pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
-/// How often a node queries the others for full disks, which is also the timeout of that query.
-pub const PEER_DISKS_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum consecutive attempts to transfer one group's leadership away from a node with a full disk.
 pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
 /// How often a node checks for which groups a snapshot is due.

@@ -1,4 +1,4 @@
-//! Polls all nodes for the groups that they lead (`docs/design/recovery.md`).
+//! Derives the state of all groups from the nodes' reports (`docs/design/recovery.md`).
 //!
 //! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this
 //! node can serve anything, and whether another node would do better. Placement learns which nodes respond
@@ -16,26 +16,25 @@ use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::routing::Router;
 use quorate_node::storage::Storage;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
-use crate::admin::AdminClient;
-use crate::admin_requests::{LedGroup, leader_of};
+use crate::admin_requests::{NodeReport, leader_of};
+use crate::changes::Changes;
+use crate::health::node_reports::NodeReports;
 use crate::limits::{
     AVAILABILITY_CHECK_INTERVAL, AVAILABILITY_CHECK_INTERVAL_MIN, LAG_FAILED_AFTER, LAG_PROBED_AFTER,
-    LEADERS_INTERVAL,
+    REPORT_INTERVAL,
 };
-use crate::load_stats::GroupLoads;
 
 pub(crate) struct Availability {
     storage: Arc<Storage>,
     router: Arc<Router>,
     metadata: Arc<MetadataStore>,
-    admin: Arc<AdminClient>,
-    loads: Arc<GroupLoads>,
+    reports: Arc<NodeReports>,
     latest: Mutex<Survey>,
 }
 
-/// The result of one poll.
+/// What the reports show at one time.
 #[derive(Debug, Default)]
 struct Survey {
     /// The groups in which this node reaches no leader with a quorum.
@@ -60,13 +59,12 @@ struct Outage {
 }
 
 impl Availability {
-    pub(crate) fn new(node: &Node, admin: Arc<AdminClient>, loads: Arc<GroupLoads>) -> Self {
+    pub(crate) fn new(node: &Node, reports: Arc<NodeReports>) -> Self {
         Self {
             storage: node.storage().clone(),
             router: node.requests().router.clone(),
             metadata: node.metadata_store().clone(),
-            admin,
-            loads,
+            reports,
             latest: Mutex::default(),
         }
     }
@@ -75,7 +73,7 @@ impl Availability {
     /// shorter outage does not count, because requests wait for its end.
     pub(crate) fn is_unavailable(&self) -> bool {
         let unavailable_for = self.latest.lock().unavailable_for;
-        // The second condition ends the state as soon as requests succeed again, before the next poll.
+        // The second condition ends the state as soon as requests succeed again, before the next survey.
         unavailable_for >= Some(self.router.request_timeout()) && !self.serves_any_group()
     }
 
@@ -109,41 +107,18 @@ impl Availability {
         self.latest.lock().failure_tolerance
     }
 
-    /// Returns this node's response to a poll.
-    pub(crate) fn led_groups(&self) -> Vec<LedGroup> {
-        let metadata = self.metadata.get();
-        let mut led = Vec::new();
-        for replica in self.storage.replicas.all().into_iter().filter(|replica| replica.leads()) {
-            let status = replica.status();
-            let Some((term, _)) = status.leadership_seen() else { continue };
-            let view = status.view(false);
-            let health = metadata.as_ref().map(|metadata| metadata.health_of(&view));
-            let lagging = view.replicas.iter().filter(|replica| !replica.caught_up && replica.lag > 0);
-            led.push(LedGroup {
-                group: replica.id(),
-                term,
-                operations: self.loads.in_last_period(replica.id()),
-                bytes: replica.quotas().memory_bytes(),
-                voters: status.voters(),
-                lagging: lagging.map(|replica| replica.node).collect(),
-                lacks_quorum: !status.is_available(),
-                failure_tolerance: health.unwrap_or_default().failure_tolerance,
-            });
-        }
-        led
-    }
-
-    /// Background task that polls periodically, and when the metadata or the state of a peer changes.
+    /// Background task that surveys the groups whenever something changes, and periodically, because the
+    /// leader of a local replica can also fall silent.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut metadata = self.metadata.subscribe();
-        let mut health = self.storage.transport.watch_health();
-        let mut polled_at = Instant::now();
+        let mut changes = Changes::of(&self.storage, &self.metadata);
+        let mut reports = self.storage.transport.watch_reports();
+        let mut surveyed_at = Instant::now();
         loop {
             // A pause of this process must not count as an outage of the groups.
-            let elapsed = polled_at.elapsed().min(2 * LEADERS_INTERVAL);
-            polled_at = Instant::now();
+            let elapsed = surveyed_at.elapsed().min(2 * REPORT_INTERVAL);
+            surveyed_at = Instant::now();
             let mut survey = match self.metadata.get() {
-                Some(metadata) => self.poll(&metadata).await,
+                Some(metadata) => self.survey(&metadata),
                 None => Survey { unavailable_for: Some(Duration::ZERO), ..Survey::default() },
             };
             survey.continue_from(&self.latest.lock(), elapsed);
@@ -152,14 +127,13 @@ impl Availability {
                 survey.outages.iter().map(|(&group, outage)| (group, outage.duration)).collect(),
             );
             let interval =
-                if survey.outages.is_empty() { LEADERS_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
+                if survey.outages.is_empty() { REPORT_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
             *self.latest.lock() = survey;
-            sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
             tokio::select! {
-                _ = metadata.changed() => {}
-                _ = health.changed() => {}
-                () = sleep(interval.saturating_sub(AVAILABILITY_CHECK_INTERVAL_MIN)) => {}
+                _ = changes.within(interval) => {}
+                _ = reports.changed() => {}
             }
+            sleep_until(surveyed_at + AVAILABILITY_CHECK_INTERVAL_MIN).await;
         }
     }
 
@@ -173,16 +147,32 @@ impl Availability {
         }
     }
 
-    async fn poll(&self, metadata: &ClusterMetadata) -> Survey {
+    /// Passes the peers' disk states and memory limits to write admission. A node that leads no group needs
+    /// them too, because it refuses the values that are too large for a replica.
+    fn record_resources(&self, peers: &BTreeMap<NodeId, NodeReport>) {
+        let admission = &self.reports.node.requests().writer.admission;
+        *admission.full_peers.lock() =
+            peers.iter().filter_map(|(&node, report)| Some((node, report.disk_shortage?))).collect();
+        admission.record_capacities(peers.iter().map(|(&node, report)| (node, report.capacity)));
+        // A replica that is still receiving its snapshot reports less than it will use.
+        let mut group_bytes: Vec<_> =
+            peers.values().flat_map(|report| &report.group_bytes).copied().collect();
+        group_bytes.sort_unstable();
+        admission.group_bytes.lock().extend(group_bytes);
+    }
+
+    fn survey(&self, metadata: &ClusterMetadata) -> Survey {
+        let mut reports = self.reports.of_peers();
+        reports.retain(|node, _| metadata.nodes.contains_key(node));
+        self.record_resources(&reports);
         let has_peer_with_space =
-            self.storage.is_disk_full() && !self.admin.nodes_with_free_space().await.is_empty();
-        let nodes = metadata.nodes.keys().filter(|&&node| self.storage.is_alive(node));
-        let responses = self.admin.query_led_groups(nodes).await;
+            self.storage.is_disk_full() && reports.values().any(NodeReport::has_free_space);
+        reports.insert(self.storage.id, self.reports.own());
         let mut survey =
             Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
         let mut tolerances = Vec::new();
         for group in [META_GROUP].into_iter().chain(metadata.groups.keys().copied()) {
-            let reported = leader_of(group, &responses).map(|(_, led)| led);
+            let reported = leader_of(group, &reports).map(|(_, led)| led);
             for &node in reported.iter().flat_map(|led| &led.lagging) {
                 if self.storage.is_alive(node) {
                     survey.lagging.insert((group, node), Duration::ZERO);
@@ -194,7 +184,7 @@ impl Availability {
             }
             let replica = self.storage.replicas.get(group);
             if replica.is_none() {
-                self.cache_leader(group, &responses);
+                self.cache_leader(group, &reports);
             }
             if led.is_none() && !replica.as_ref().is_some_and(|replica| replica.status().is_available()) {
                 let voters = replica.map(|replica| replica.status().voters());
@@ -218,11 +208,11 @@ impl Availability {
         survey
     }
 
-    fn cache_leader(&self, group: GroupId, responses: &BTreeMap<NodeId, Vec<LedGroup>>) {
-        let leader = leader_of(group, responses).map(|(leader, _)| leader);
+    fn cache_leader(&self, group: GroupId, reports: &BTreeMap<NodeId, NodeReport>) {
+        let leader = leader_of(group, reports).map(|(leader, _)| leader);
         // A cached leader stays until it or its successor reports otherwise.
         if leader.is_some()
-            || self.router.known_leader(group).is_some_and(|known| responses.contains_key(&known))
+            || self.router.known_leader(group).is_some_and(|known| reports.contains_key(&known))
         {
             self.router.cache_leader(group, leader);
         }
@@ -230,7 +220,7 @@ impl Availability {
 }
 
 impl Survey {
-    /// Adds the time for which the outages and the lags had lasted before this poll.
+    /// Adds the time for which the outages and the lags had lasted before this survey.
     fn continue_from(&mut self, before: &Self, elapsed: Duration) {
         if let (Some(now), Some(before)) = (&mut self.unavailable_for, before.unavailable_for) {
             *now = before + elapsed;
@@ -253,14 +243,29 @@ impl Survey {
 
 #[cfg(test)]
 mod tests {
+    use quorate_common::config::Config;
+    use quorate_common::config::online::Capacity;
+
     use super::*;
+    use crate::admin_requests::LedGroup;
 
     #[test]
     fn leader_with_highest_term_wins() {
         let one = |group, term| LedGroup { group, term, ..LedGroup::default() };
-        let led = |term| vec![one(5, 1), one(7, term)];
-        let responses = BTreeMap::from([(1, led(3)), (2, led(4)), (3, led(2)), (4, Vec::new())]);
-        assert_eq!(leader_of(7, &responses), Some((2, &one(7, 4))));
-        assert_eq!(leader_of(9, &responses), None);
+        let led = |term| NodeReport {
+            is_stopping: false,
+            disk_shortage: None,
+            capacity: Capacity::of(&Config::default()),
+            group_bytes: Vec::new(),
+            led: vec![one(5, 1), one(7, term)],
+        };
+        let reports = BTreeMap::from([
+            (1, led(3)),
+            (2, led(4)),
+            (3, led(2)),
+            (4, NodeReport { led: Vec::new(), ..led(9) }),
+        ]);
+        assert_eq!(leader_of(7, &reports), Some((2, &one(7, 4))));
+        assert_eq!(leader_of(9, &reports), None);
     }
 }

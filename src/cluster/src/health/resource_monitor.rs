@@ -1,5 +1,5 @@
-//! Monitors memory and disks. A node polls the others for their disk state and memory limit. If its own
-//! disk is full, it transfers leadership to a voter with free space.
+//! Monitors this node's memory and disk. If the disk is full, the node transfers its leaderships to voters
+//! with free space.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,18 +7,17 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
-use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use quorate_node::errors::conflict;
-use quorate_node::limits::{LEADERSHIP_TRANSFER_TIMEOUT, PEER_DISKS_INTERVAL};
+use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
-use crate::admin_requests::{AdminRequest, Resources};
+use crate::admin_requests::AdminRequest;
 use crate::limits::{
     LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
     OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
@@ -33,40 +32,6 @@ pub(crate) struct NodeMonitor {
 impl NodeMonitor {
     pub(crate) fn new(storage: Arc<Storage>, requests: Arc<Requests>, admin: Arc<AdminClient>) -> Self {
         Self { storage, requests, admin }
-    }
-
-    pub(crate) fn own_resources(&self) -> Resources {
-        Resources {
-            disk_shortage: self.storage.disk.state().shortage,
-            capacity: Capacity::of(&self.storage.own_config),
-            group_bytes: self
-                .storage
-                .data_groups()
-                .map(|group| (group.id(), group.quotas().memory_bytes()))
-                .collect(),
-        }
-    }
-
-    /// Background task that polls the disk state and memory limit of the other nodes. A node that leads no
-    /// group needs them too, because it refuses the values that are too large for a replica.
-    pub(crate) async fn watch_peer_disks(self: Arc<Self>) {
-        loop {
-            let peers =
-                self.storage.peers().into_keys().filter(|&peer| self.storage.is_alive(peer)).collect();
-            let seen = self
-                .admin
-                .call_nodes::<Resources>(peers, &AdminRequest::Resources, PEER_DISKS_INTERVAL)
-                .await;
-            let admission = &self.requests.writer.admission;
-            *admission.full_peers.lock() =
-                seen.iter().filter_map(|(&node, own)| Some((node, own.disk_shortage?))).collect();
-            admission.record_capacities(seen.iter().map(|(&node, own)| (node, own.capacity)));
-            // A replica that is still receiving its snapshot reports less than it will use.
-            let mut group_bytes: Vec<_> = seen.into_values().flat_map(|own| own.group_bytes).collect();
-            group_bytes.sort_unstable();
-            admission.group_bytes.lock().extend(group_bytes);
-            tokio::time::sleep(PEER_DISKS_INTERVAL).await;
-        }
     }
 
     /// While this node's disk is full, transfers each group it leads to a healthy voter with free space, so
@@ -130,7 +95,7 @@ impl NodeMonitor {
     /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that
     /// has just started or joined have not been probed yet.
     async fn stays_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
-        let deadline = Instant::now() + LINK_BROKEN_AFTER;
+        let deadline = Instant::now() + self.storage.transport.scaled(LINK_BROKEN_AFTER);
         while voters.contains(&node) && self.storage.transport.connectivity().is_impaired(node, voters) {
             if Instant::now() >= deadline {
                 return true;

@@ -85,11 +85,11 @@ impl Status {
     fn impaired_links(&self) -> Vec<LinkView> {
         let transport = &self.storage.transport;
         let mut impaired = Vec::new();
-        for (to, PeerLink { route, direct_ms, round_trip_ms }) in transport.links() {
+        for (to, PeerLink { route, direct_ms, round_trip_ms, .. }) in transport.links() {
             // A peer that has just started has not been probed yet.
             let in_state = transport.health(to).map(|health| health.time_in_state()).unwrap_or_default();
-            let is_broken =
-                route != Route::Direct || transport.unreachable_for(to).min(in_state) >= LINK_BROKEN_AFTER;
+            let is_broken = route != Route::Direct
+                || transport.unreachable_for(to).min(in_state) >= transport.scaled(LINK_BROKEN_AFTER);
             if direct_ms.map_or(is_broken, |ms| ms > ROUND_TRIP_SLOW_MS) {
                 let relay = if let Route::Relay(via) = route { Some(via) } else { None };
                 impaired.push(LinkView {

@@ -173,7 +173,9 @@ impl AddressDiscovery {
         // A peer that has never responded counts as silent. Its address may belong to its successor now.
         let silent = |node: &&NodeId| {
             transport.health(**node).is_some()
-                && transport.last_contact(**node).is_none_or(|for_| for_ > ORPHAN_CHECK_AFTER)
+                && transport
+                    .last_contact(**node)
+                    .is_none_or(|for_| for_ > transport.scaled(ORPHAN_CHECK_AFTER))
         };
         for &node in metadata.removed.iter().filter(silent) {
             transport.remove_peer(node);

@@ -32,7 +32,7 @@ impl Handler for Left {
 async fn join_falls_back_to_another_seed() {
     let listen = any_local_addr();
     let net = Net::Tcp;
-    let heartbeat_interval = quorate_net::limits::peer_heartbeat_interval(50);
+    let heartbeat_interval = quorate_net::limits::HEARTBEAT_DEFAULT;
     let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval })
         .await
         .unwrap();

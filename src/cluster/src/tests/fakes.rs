@@ -101,7 +101,7 @@ impl FakePeer {
             node,
             listen: any_local_addr(),
             net: Net::Tcp,
-            heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
+            heartbeat: quorate_net::limits::HEARTBEAT_DEFAULT,
         })
         .await
         .unwrap();

@@ -45,7 +45,7 @@ mod tests {
 
     async fn transport(node: NodeId) -> Transport {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let heartbeat = quorate_net::limits::peer_heartbeat_interval(50);
+        let heartbeat = quorate_net::limits::HEARTBEAT_DEFAULT;
         Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
     }
 

@@ -291,7 +291,7 @@ impl Replica {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
         // There is no liveness thread, because it would relay around the cut links. So a slow entry looks
         // like a failure, and a long lease keeps the leader only if the failure detector waits longer too.
-        let heartbeat = quorate_net::limits::peer_heartbeat_interval(raft.election_timeout_max / 8);
+        let heartbeat = Duration::from_millis(raft.election_timeout_max / 6);
         let config = TransportConfig { node, listen, net: Net::Tcp, heartbeat };
         let transport = Transport::bind(config).await.unwrap();
         let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();

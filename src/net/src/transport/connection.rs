@@ -1,8 +1,8 @@
-//! Drives an established peer connection: one task reads, writes and sends heartbeats until the connection
+//! Drives an established peer connection: one task reads, writes and sends keepalives until the connection
 //! ends.
 //!
 //! Both ends work the same way. A [`ConnectionEnd`] supplies outgoing frames and handles incoming ones. Each
-//! end sends a heartbeat when it is idle, so silence means that the peer or the network has failed.
+//! end sends a keepalive when it is idle, so silence means that the peer or the network has failed.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -34,7 +34,7 @@ pub(super) enum CloseReason {
     Unexpected(FrameKind),
     #[error("{0}")]
     Mismatch(#[from] HandshakeError),
-    #[error("the peer stopped sending heartbeats")]
+    #[error("the peer stopped sending keepalives")]
     Silent,
     #[error("the response queue is full: the peer is not reading its responses")]
     ResponsesFull,
@@ -50,8 +50,8 @@ pub(super) trait ConnectionEnd: Sync {
     fn wake(&self) -> &Notify;
     /// Moves the next frames to be written to `batch`.
     fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason>;
-    /// Queues a heartbeat, unless other frames are queued.
-    fn heartbeat(&self);
+    /// Queues a keepalive, unless other frames are queued.
+    fn keepalive(&self);
     /// Records that bytes arrived.
     fn record_contact(&self);
     /// Records that a fragment with this call number arrived.
@@ -97,7 +97,7 @@ async fn drive_both(
     let ended = tokio::select! {
         ended = read_all(input, reader, end, &contact, context) => ended,
         ended = write_all(output, end, context) => ended,
-        ended = monitor_liveness(end, &contact, context) => ended,
+        ended = keep_alive(end, &contact, context) => ended,
     };
     ended.err().unwrap_or(CloseReason::Closed)
 }
@@ -112,10 +112,10 @@ async fn read_all(
     let mut reassembly = Reassembly::default();
     loop {
         while let Some(frame) = reader.next(FRAME_BYTES_MAX)? {
-            if frame.kind == FrameKind::Heartbeat {
+            if frame.kind == FrameKind::Keepalive {
                 continue;
             }
-            if !matches!(frame.kind, FrameKind::Ping | FrameKind::Pong) {
+            if !matches!(frame.kind, FrameKind::Status | FrameKind::Pong) {
                 context.counters.frames_in.add(1);
             }
             let call = frame.call;
@@ -157,14 +157,14 @@ async fn write_all(
     }
 }
 
-/// Sends heartbeats and checks that the peer is not silent. Silence is counted in heartbeat intervals, not by
+/// Sends keepalives and checks that the peer is not silent. Silence is counted in keepalive intervals, not by
 /// the clock, so a process pause of any length counts as one.
-async fn monitor_liveness(
+async fn keep_alive(
     end: &impl ConnectionEnd,
     contact: &AtomicBool,
     context: &TransportContext,
 ) -> Result<(), CloseReason> {
-    let mut tick = tokio::time::interval(context.tuning.liveness);
+    let mut tick = tokio::time::interval(context.tuning.keepalive);
     let mut silent = 0;
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -173,7 +173,7 @@ async fn monitor_liveness(
         if silent >= SILENT_INTERVALS_MAX {
             return Err(CloseReason::Silent);
         }
-        end.heartbeat();
+        end.keepalive();
     }
 }
 

@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use super::Lane;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
-use super::options::{DIAL_ROUND_TRIPS, Tuning};
-use super::probes::Probes;
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
 use super::stats::Counters;
+use super::status::StatusExchange;
 use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
 
 /// The shared state of all tasks of a transport.
@@ -31,13 +31,12 @@ pub(super) struct TransportContext {
     pub(super) task_monitor: TaskMonitor,
     pub(super) heartbeat: Duration,
     pub(super) event_loop: EventLoop,
-    pub(super) probes: Probes,
+    pub(super) status: StatusExchange,
     /// The runtime of the liveness lane, once liveness has started.
     pub(super) liveness_runtime: OnceLock<Handle>,
-    /// A counter that increases whenever a peer's health state changes.
+    /// A counter that increases whenever a peer's health state changes, or its control lane goes down.
     health: watch::Sender<u64>,
     cluster: OnceLock<u128>,
-    process: OnceLock<u64>,
     started: Instant,
     runtime: Handle,
     stop: watch::Sender<bool>,
@@ -54,11 +53,10 @@ impl TransportContext {
             task_monitor: TaskMonitor::default(),
             heartbeat,
             event_loop: EventLoop::default(),
-            probes: Probes::new(node),
+            status: StatusExchange::new(node, random::bits64(), heartbeat),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),
-            process: OnceLock::new(),
             started: Instant::now(),
             runtime: Handle::current(),
             stop: watch::Sender::new(false),
@@ -68,7 +66,7 @@ impl TransportContext {
     /// Returns the measured round trip over the route to a peer, or zero if no route works. It is at most
     /// [`ROUND_TRIP_ADAPTED_MS_MAX`].
     pub(super) fn round_trip(&self, peer: NodeId) -> Duration {
-        let measured_ms = self.probes.routes().link(peer).round_trip_ms;
+        let measured_ms = self.status.routes().link(peer).round_trip_ms;
         Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
@@ -78,9 +76,15 @@ impl TransportContext {
         self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
     }
 
-    /// Returns a random number that distinguishes this process from others with the same node id.
-    pub(super) fn process(&self) -> u64 {
-        *self.process.get_or_init(random::bits64)
+    /// Returns the number of whole heartbeat intervals in the round trip to a peer.
+    pub(super) fn round_trip_intervals(&self, peer: NodeId) -> u32 {
+        self.round_trip(peer).div_duration_f64(self.heartbeat) as u32
+    }
+
+    /// Returns the longest pause between attempts to open the liveness connection. A restarted peer is then
+    /// found directly before it is found through a relay.
+    pub(super) fn probe_backoff(&self) -> Duration {
+        (self.heartbeat * 3 / 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
     }
 
     /// Returns the cluster id of this node, or 0 if it has none yet.

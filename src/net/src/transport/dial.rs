@@ -204,7 +204,7 @@ async fn send_call(
         let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
-            FrameKind::Heartbeat => {}
+            FrameKind::Keepalive | FrameKind::Pong => {}
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),
             other => return Err(lost(CloseReason::Unexpected(other))),
         }
@@ -226,9 +226,9 @@ mod tests {
     async fn handshake_gets_the_time_that_a_slow_route_needs() {
         let round_trip = Duration::from_millis(720);
         let context = TransportContext::new(1, Net::Tcp, Duration::from_secs(3600), Tuning::default());
-        context.probes.routes().add(2);
-        context.probes.routes().record_round_trip(2, round_trip);
-        context.probes.tick();
+        context.status.routes().add(2);
+        context.status.routes().record_round_trip(2, round_trip);
+        context.status.tick();
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let hop = FirstHop::direct(&silent.local_addr().unwrap().to_string());
         let started = Instant::now();

@@ -73,7 +73,7 @@ pub(super) async fn respond(
     let identity = ProcessIdentity {
         node: shared.context.node,
         cluster: shared.context.cluster(),
-        process: shared.context.process(),
+        process: shared.context.status.process,
         is_serving: *shared.is_serving.borrow(),
     };
     stream.write_all(&PeerFrame::control(FrameKind::Identity, identity.to_bytes()).to_bytes()).await?;
@@ -91,7 +91,8 @@ pub(super) async fn find(context: &TransportContext, addrs: &BTreeSet<String>) -
         match response {
             Err(error) => tracing::debug!(addr, ?relay, %error, "an identity query got no response"),
             // The address has passed to another cluster, or it is another name of this process.
-            Ok(other) if !context.is_same_cluster(other.cluster) || other.process == context.process() => {}
+            Ok(other)
+                if !context.is_same_cluster(other.cluster) || other.process == context.status.process => {}
             Ok(other) if other.node == context.node => return Some(Duplicate { addr, relay }),
             // The peer may know a newer address of this node's id, or have a link that this node lacks.
             Ok(peer) if peer.is_serving && relay.is_none() => {

@@ -1,5 +1,9 @@
-//! The failure detector of one peer. Its connections report received data, and each heartbeat interval
-//! without any counts as a miss.
+//! The failure detector of one peer. Each heartbeat interval without a sign of life counts as a miss, unless
+//! the peer has announced that silence.
+//!
+//! Any data from the peer's event loop is such a sign. A status is weaker, because it takes another
+//! connection than calls do: it neither revives a peer, nor replaces a response that is due. This node then
+//! requests a pong.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,18 +12,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::Lane;
 use super::context::{LastContact, TransportContext};
 use super::failure_detector_state::{Health, PeerState};
 use super::liveness::is_recent;
 use super::shared_state::TransportShared;
-use crate::limits::STALL_MAX;
+use crate::limits::{MONITORED_FOR, STALL_MAX};
 
 /// The failure detector of one peer. All connections of the peer share it.
 #[derive(Debug)]
 pub(super) struct FailureDetector {
     last_contact: LastContact,
     last_stall: LastContact,
+    last_monitored: LastContact,
+    silence: Mutex<Silence>,
     /// Whether anything was received in the current heartbeat interval, and since the last refused
     /// connection.
     fresh: AtomicBool,
@@ -28,12 +33,24 @@ pub(super) struct FailureDetector {
     health: Mutex<Health>,
 }
 
+#[derive(Debug, Default)]
+struct Silence {
+    /// Whether a status without a stall has arrived in the current interval.
+    has_status: bool,
+    /// The further intervals for which the peer has announced silence.
+    excused: u32,
+    /// The consecutive intervals with pending calls and without any data.
+    waited: u32,
+}
+
 impl FailureDetector {
     pub(super) fn new() -> Self {
         let health = Mutex::new(Health::unknown(Instant::now()));
         Self {
             last_contact: LastContact::default(),
             last_stall: LastContact::default(),
+            last_monitored: LastContact::default(),
+            silence: Mutex::default(),
             fresh: AtomicBool::new(false),
             alive: AtomicBool::new(false),
             health,
@@ -57,13 +74,35 @@ impl FailureDetector {
         }
     }
 
-    /// Records a stall notice. Notices count only for [`STALL_MAX`] after the last contact, or a node that
-    /// stalls repeatedly could hide that its other connections are broken.
-    pub(super) fn record_stall(&self, context: &TransportContext) {
-        if self.silent_for(context).is_some_and(|silent| silent < STALL_MAX) {
+    /// Records a status. Stall notices count only for [`STALL_MAX`] after the last contact, or an event loop
+    /// could stay stuck for ever.
+    pub(super) fn record_status(&self, context: &TransportContext, is_stalled: bool, excused: u32) {
+        let mut silence = self.silence.lock();
+        silence.has_status |= !is_stalled;
+        silence.excused = excused;
+        if is_stalled && self.silent_for(context).is_some_and(|silent| silent < STALL_MAX) {
             self.last_stall.record(context);
             self.health.lock().record_stall();
         }
+    }
+
+    /// Demands the full rate of statuses for [`MONITORED_FOR`].
+    pub(super) fn monitor(&self, context: &TransportContext) {
+        self.last_monitored.record(context);
+    }
+
+    pub(super) fn wants_full_rate(&self, context: &TransportContext) -> bool {
+        self.wants_pong() || self.last_monitored.ago(context).is_some_and(|ago| ago < MONITORED_FOR)
+    }
+
+    pub(super) fn wants_pong(&self) -> bool {
+        self.health().is_overdue() || self.silence.lock().waited > 0
+    }
+
+    /// Shortens an announced silence, because this node has demanded the full rate.
+    pub(super) fn expect_status_in(&self, intervals: u32) {
+        let mut silence = self.silence.lock();
+        silence.excused = silence.excused.min(intervals);
     }
 
     pub(super) fn is_stalled(&self, context: &TransportContext) -> bool {
@@ -79,14 +118,25 @@ impl FailureDetector {
         });
     }
 
-    /// Ends one heartbeat interval. Returns whether to connect to the peer even if no call needs it, because
-    /// it is alive or was never tried.
-    pub(super) fn tick(&self, context: &TransportContext) -> bool {
+    /// Ends one heartbeat interval. If calls are pending, `response_in` is the round trip in intervals.
+    /// Returns whether to connect to the peer even if no call needs it, because it is alive or was never
+    /// tried.
+    pub(super) fn tick(&self, context: &TransportContext, response_in: Option<u32>) -> bool {
         let first = self.last_contact.ago(context).is_none() && self.health.lock().is_new();
+        let mut silence = self.silence.lock();
         self.change(context, |health, now| {
-            if self.fresh.swap(false, Ordering::AcqRel) {
+            let has_data = self.fresh.swap(false, Ordering::AcqRel);
+            let has_status = std::mem::take(&mut silence.has_status);
+            let is_excused = !has_status && silence.excused > 0;
+            silence.excused -= u32::from(is_excused);
+            silence.waited = if response_in.is_some() && !has_data { silence.waited + 1 } else { 0 };
+            let needs_data = health.state != PeerState::Alive || silence.waited > response_in.unwrap_or(0);
+            if has_data {
                 health.record_contact(now);
-            } else {
+            } else if has_status && !needs_data {
+                self.last_contact.record(context);
+                health.record_contact(now);
+            } else if needs_data || !is_excused {
                 health.missed(now);
             }
         });
@@ -106,9 +156,7 @@ impl FailureDetector {
     }
 }
 
-/// Sends heartbeats and advances the failure detectors for as long as the transport lives. Heartbeats go out
-/// on every control lane, and on every accepted connection that carries calls, because this node may not know
-/// the dialling node as a peer yet.
+/// Advances the failure detectors and prompts the statuses, for as long as the transport lives.
 ///
 /// The delay of each tick is recorded as event-loop lag; Raft's heartbeats are delayed by as much.
 pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
@@ -117,11 +165,8 @@ pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
     loop {
         let due = interval.tick().await;
         shared.context.counters.event_loop_lag.lock().record(due.elapsed());
+        shared.peers.count_silence(&shared.context);
         shared.context.event_loop.record_heartbeat(&shared.context);
-        shared.peers.send_heartbeats(&shared.context);
-        for peer in shared.inbound.lock().values().filter(|peer| peer.lane != Lane::Liveness) {
-            peer.outbox.heartbeat();
-        }
     }
 }
 
@@ -137,19 +182,52 @@ mod tests {
         let detector = FailureDetector::new();
         for _ in 0..2 * SUSPECT_HEARTBEATS {
             detector.record_contact(&context);
-            detector.tick(&context);
+            detector.tick(&context, None);
             for _ in 1..QUIET_HEARTBEATS {
-                detector.tick(&context);
+                detector.tick(&context, None);
             }
             assert_eq!(detector.health().state, PeerState::Alive);
             assert!(!detector.health().is_quiet());
         }
         for _ in 0..SUSPECT_HEARTBEATS {
-            detector.tick(&context);
+            detector.tick(&context, None);
         }
         assert!(detector.health().is_gone());
         detector.record_contact(&context);
         assert!(!detector.health().is_quiet(), "any contact resets the count");
+    }
+
+    /// Returns the number of intervals until a peer that has announced ten silent ones is suspected.
+    fn intervals_until_gone(
+        each: impl Fn(&FailureDetector, &TransportContext) -> Option<u32>,
+    ) -> Option<u32> {
+        let context = TransportContext::new(1, Net::Tcp, Duration::from_secs(3600), Tuning::default());
+        let detector = FailureDetector::new();
+        detector.record_contact(&context);
+        detector.record_status(&context, false, 10);
+        detector.tick(&context, None);
+        (1..100).find(|_| {
+            detector.tick(&context, each(&detector, &context));
+            detector.health().is_gone()
+        })
+    }
+
+    #[tokio::test]
+    async fn announced_silence_is_not_suspect_until_the_peer_is_needed() {
+        assert_eq!(intervals_until_gone(|_, _| None), Some(10 + SUSPECT_HEARTBEATS));
+        assert_eq!(intervals_until_gone(|_, _| Some(0)), Some(SUSPECT_HEARTBEATS));
+        assert_eq!(intervals_until_gone(|_, _| Some(2)), Some(2 + SUSPECT_HEARTBEATS));
+    }
+
+    #[tokio::test]
+    async fn statuses_do_not_hide_that_calls_get_no_response() {
+        for (response_in, expected) in [(None, None), (Some(0), Some(SUSPECT_HEARTBEATS))] {
+            let gone_after = intervals_until_gone(|detector, context| {
+                detector.record_status(context, false, 0);
+                response_in
+            });
+            assert_eq!(gone_after, expected);
+        }
     }
 
     #[tokio::test]
@@ -158,10 +236,10 @@ mod tests {
         let detector = FailureDetector::new();
         detector.record_contact(&context);
         detector.refused(&context);
-        detector.tick(&context);
+        detector.tick(&context, None);
         assert_eq!(detector.health().state, PeerState::Down);
         detector.record_contact(&context);
-        detector.tick(&context);
+        detector.tick(&context, None);
         assert_eq!(detector.health().state, PeerState::Alive);
     }
 
@@ -173,8 +251,8 @@ mod tests {
         detector.record_contact(&context);
         for interval in 1..=100 + SUSPECT_HEARTBEATS {
             tokio::time::advance(heartbeat).await;
-            detector.tick(&context);
-            detector.record_stall(&context);
+            detector.tick(&context, None);
+            detector.record_status(&context, true, 0);
             assert!(interval > 100 || !detector.health().is_gone(), "gone after {interval} intervals");
         }
         assert!(detector.health().is_gone() && !detector.is_stalled(&context));

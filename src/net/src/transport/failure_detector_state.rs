@@ -7,9 +7,9 @@
 //!     │  ╲──────────── connection refused ──┼──╲────────────────────────┘ │
 //!     └──────────────── data received ──────┴─────────────────────────────┘
 //! ```
-//! Every node sends heartbeats to every peer, so silence indicates a failure. It is counted in heartbeat
-//! intervals, not by the clock, so a process pause of any length counts as one miss. A stall notice restarts
-//! the count towards `Suspect`. The detector can be wrong, so safety must never depend on it alone.
+//! Silence is counted in heartbeat intervals, not by the clock, so a process pause of any length counts as
+//! one miss. A stall notice restarts the count towards `Suspect`. The detector can be wrong, so safety must
+//! never depend on it alone.
 
 use std::time::Duration;
 
@@ -105,6 +105,10 @@ impl Health {
     /// Returns whether no heartbeat interval has passed since the peer was added.
     pub(super) fn is_new(&self) -> bool {
         self.missed_heartbeats == 0 && self.evidence == Evidence::NoContact
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.missed_heartbeats > 0 || self.state != PeerState::Alive
     }
 
     /// Returns how long the node has been in its state.

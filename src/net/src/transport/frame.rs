@@ -24,17 +24,16 @@ pub(super) enum FrameKind {
     Response,
     /// The call with the same number will get no response. The body gives the reason as text.
     Dropped,
-    Heartbeat,
+    /// Shows that an idle connection still exists.
+    Keepalive,
     /// The notice that the sender joined the cluster named in the body.
     Cluster,
-    /// The notice that the sender's process is alive, but its event loop is stalled.
-    Stalled,
     /// Announces a large frame that is sent in fragments.
     BeginFragments,
     Fragment,
-    /// A probe of the link. The body is the sender's report of its links.
-    Ping,
-    /// The response to the ping with the same call number. The body is the sender's report of its links.
+    /// The sender's periodic status message.
+    Status,
+    /// Shows that calls on this connection can get a response. A status requests it.
     Pong,
     /// Replaces `Hello` if the dialling end wants to be relayed to the node whose id is the call number.
     RelayHello,
@@ -47,19 +46,18 @@ pub(super) enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 16] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
         Self::Call,
         Self::Response,
         Self::Dropped,
-        Self::Heartbeat,
+        Self::Keepalive,
         Self::Cluster,
-        Self::Stalled,
         Self::BeginFragments,
         Self::Fragment,
-        Self::Ping,
+        Self::Status,
         Self::Pong,
         Self::RelayHello,
         Self::ReverseHello,
@@ -92,8 +90,8 @@ pub(super) enum FrameError {
     UnknownKind(u8),
     #[error("a fragment that does not match its announcement")]
     BadFragment,
-    #[error("a malformed report of its links")]
-    BadReport,
+    #[error("a malformed status message")]
+    BadStatus,
 }
 
 impl PeerFrame {

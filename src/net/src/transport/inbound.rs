@@ -23,8 +23,7 @@ use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
 use super::link::Source;
 use super::network_backend::{PeerListener, PeerStream};
 use super::options::{
-    BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PEER_HANDSHAKES_MAX, PROBE_BACKOFF_MAX, PROBE_INTERVAL,
-    RELAYED_CONNECTIONS_MAX,
+    BACKOFF_MAX, BACKOFF_MIN, HELLO_BYTES_MAX, PEER_HANDSHAKES_MAX, RELAYED_CONNECTIONS_MAX,
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
@@ -46,10 +45,10 @@ enum ConnectionPurpose {
 pub(super) async fn serve_in_reverse(shared: Arc<TransportShared>, handler: Arc<dyn Handler>) {
     // Dropping a peer's tasks closes its connections.
     let mut served: BTreeMap<NodeId, JoinSet<()>> = BTreeMap::new();
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        let mut waiting = shared.peers.ids();
-        waiting.retain(|&node| shared.context.probes.routes().needs_reverse(node));
+    let mut changes = shared.context.status.reverse_peers.subscribe();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let waiting = changes.borrow_and_update().clone();
         served.retain(|node, _| waiting.contains(node));
         for node in waiting {
             served.entry(node).or_insert_with(|| {
@@ -78,7 +77,7 @@ async fn connect_in_reverse(
                 let inbound = InboundConnection::new(Arc::clone(&shared), caller, Arc::clone(&handler));
                 run(dialled.stream, dialled.reader, inbound).await;
             }
-            sleep(PROBE_BACKOFF_MAX).await;
+            sleep(shared.context.probe_backoff()).await;
         };
         tokio::select! {
             () = connection => {}
@@ -155,7 +154,7 @@ async fn serve(
         }
         ConnectionPurpose::Relay { onward, permit: _relaying } => {
             drop(permit);
-            let ended = relay::splice(stream, onward).await;
+            let ended = relay::splice(stream, onward, shared.context.heartbeat).await;
             return tracing::debug!(node = hello.node, ?ended, "a relayed connection has ended");
         }
     }
@@ -304,6 +303,24 @@ impl InboundConnection {
         Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(hello.cluster) }
     }
 
+    fn receive_status(&self, body: Bytes) -> Result<(), CloseReason> {
+        let context = &self.shared.context;
+        let cluster = *self.cluster.lock();
+        same_cluster(context.cluster(), cluster)?;
+        let status = context.status.receive(self.node, self.lane, true, body)?;
+        if let Some(detector) = self.shared.peers.detector(self.node) {
+            detector.record_status(context, status.flags.is_stalled, status.excused);
+        } else if self.lane == Lane::Liveness && context.is_same_cluster(cluster) {
+            self.outbox.send_status(context.status.respond_to(&status));
+        }
+        if status.flags.wants_pong {
+            for outbox in self.shared.outboxes(self.node, Lane::Control) {
+                outbox.signal(FrameKind::Pong);
+            }
+        }
+        Ok(())
+    }
+
     fn joined(&self, body: &[u8]) -> Result<(), CloseReason> {
         let cluster = u128::from_le_bytes(body.try_into().map_err(|_| HandshakeError::Malformed)?);
         *self.cluster.lock() = cluster;
@@ -327,8 +344,8 @@ impl ConnectionEnd for InboundConnection {
         self.outbox.take(batch)
     }
 
-    fn heartbeat(&self) {
-        self.outbox.heartbeat();
+    fn keepalive(&self) {
+        self.outbox.signal(FrameKind::Keepalive);
     }
 
     fn record_contact(&self) {
@@ -341,14 +358,7 @@ impl ConnectionEnd for InboundConnection {
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
         match frame.kind {
             FrameKind::Call if self.lane != Lane::Liveness => {}
-            FrameKind::Stalled => {
-                self.shared.record_stall(self.node);
-                return Ok(());
-            }
-            FrameKind::Ping => {
-                self.outbox.pong(self.shared.context.probes.receive_ping(self.node, frame)?);
-                return Ok(());
-            }
+            FrameKind::Status => return self.receive_status(frame.body),
             FrameKind::Cluster => return self.joined(&frame.body),
             other => return Err(CloseReason::Unexpected(other)),
         }

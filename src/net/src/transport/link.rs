@@ -28,7 +28,7 @@ use super::dial::{Dialled, FirstHop, NoConnection, dial};
 use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::Hello;
-use super::options::{BACKOFF_MAX, BACKOFF_MIN, FRAGMENT_TIMEOUT, PROBE_BACKOFF_MAX};
+use super::options::{BACKOFF_MAX, BACKOFF_MIN, FRAGMENT_TIMEOUT};
 use super::pending_calls::{CallResult, Pending, result_of};
 use super::routes::Route;
 use super::send_queue::SendQueue;
@@ -95,6 +95,7 @@ impl Link {
             announced: 0,
             offer: None,
             must_redial: false,
+            has_delivered: false,
         };
         Self {
             context,
@@ -131,11 +132,11 @@ impl Link {
         }
     }
 
-    /// Queues a ping on an open connection, unless the queue is full.
-    pub(super) fn send_ping(&self, ping: &PeerFrame) {
+    /// Sends a status if the connection is open.
+    pub(super) fn send_status(&self, status: &PeerFrame) {
         let mut state = self.state.lock();
-        if state.phase == LinkPhase::Connected && state.queue.push(ping.clone()).is_ok() {
-            self.wake.notify_one();
+        if state.phase == LinkPhase::Connected {
+            state.queue.set_status(status.clone(), &self.wake);
         }
     }
 
@@ -184,7 +185,10 @@ impl Link {
         let frame = PeerFrame { kind: FrameKind::Call, service, call, body };
         let queued = match order {
             CallOrder::Ordered => state.queue.push(frame),
-            CallOrder::Unordered => state.queue.push_unordered(frame),
+            CallOrder::Unordered => {
+                self.detector.monitor(&self.context);
+                state.queue.push_unordered(frame)
+            }
         };
         queued.map_err(|_| full())?;
         state.last_call = call;
@@ -195,15 +199,17 @@ impl Link {
         self.state.lock().phase == LinkPhase::Connected
     }
 
-    /// Queues a heartbeat on an open connection, unless other frames are queued. If the link is idle and
-    /// `dial` is `true`, starts to connect.
-    pub(super) fn send_heartbeat(self: &Arc<Self>, dial: bool) {
-        let mut state = self.state.lock();
-        match state.phase {
-            LinkPhase::Connected => state.queue.heartbeat(&self.wake),
-            LinkPhase::Idle if dial => self.dial(&mut state),
-            _ => {}
-        }
+    pub(super) fn is_down(&self) -> bool {
+        matches!(self.state.lock().phase, LinkPhase::Down(_))
+    }
+
+    pub(super) fn has_pending_calls(&self) -> bool {
+        self.state.lock().pending.len() > 0
+    }
+
+    /// Returns whether the peer has responded on this link since the last call.
+    pub(super) fn take_delivery(&self) -> bool {
+        std::mem::take(&mut self.state.lock().has_delivered)
     }
 
     /// Connects, and reconnects for a while, as if a call had been made.
@@ -212,14 +218,6 @@ impl Link {
         state.last_used = Instant::now();
         if state.phase == LinkPhase::Idle {
             self.dial(&mut state);
-        }
-    }
-
-    /// Queues a stall notice on an open connection.
-    pub(super) fn send_stall_notice(&self) {
-        let mut state = self.state.lock();
-        if state.phase == LinkPhase::Connected {
-            state.queue.stall_notice(&self.wake);
         }
     }
 
@@ -277,7 +275,8 @@ impl Link {
 
     /// Connects, uses the connection and connects again, until this peer was not called for a long time.
     async fn keep_connected(&self) {
-        let backoff_max = if self.lane == Lane::Liveness { PROBE_BACKOFF_MAX } else { BACKOFF_MAX };
+        let backoff_max =
+            if self.lane == Lane::Liveness { self.context.probe_backoff() } else { BACKOFF_MAX };
         let mut sources = self.source.subscribe();
         let mut backoff = BACKOFF_MIN;
         loop {
@@ -338,7 +337,7 @@ impl Link {
             tokio::select! {
                 opened = self.open(&source), if is_needed => match opened {
                     Ok(dialled) => return (dialled, source),
-                    Err(_) => tokio::time::sleep(PROBE_BACKOFF_MAX).await,
+                    Err(_) => tokio::time::sleep(self.context.probe_backoff()).await,
                 },
                 _ = sources.changed() => {}
             }
@@ -358,7 +357,7 @@ impl Link {
         };
         tracing::warn!(node = self.node, %source, lane = ?self.lane, %ended, "lost connection to peer");
         if self.lane == Lane::Liveness {
-            self.context.probes.routes().record_disconnect(self.node);
+            self.context.status.routes().record_disconnect(self.node);
         }
         let reason = format!("connection to node {}: {ended}", self.node);
         let unsent = match ended {
@@ -383,7 +382,7 @@ impl Link {
 
     fn dial_failed(&self, NoConnection { error, connection_refused }: NoConnection) {
         // While another route works, a refusal comes from a firewall and says nothing about the peer.
-        if self.context.probes.routes().link(self.node).route == Route::Direct {
+        if self.context.status.routes().link(self.node).route == Route::Direct {
             if connection_refused {
                 self.detector.refused(&self.context);
             }
@@ -404,6 +403,9 @@ impl Link {
         let mut state = self.state.lock();
         if state.phase == LinkPhase::Closed {
             return;
+        }
+        if self.lane == Lane::Control && !matches!(state.phase, LinkPhase::Down(_)) {
+            self.context.health_changed();
         }
         state.phase = phase;
         state.queue.clear();
@@ -438,8 +440,11 @@ impl super::connection::ConnectionEnd for Link {
         Ok(())
     }
 
-    fn heartbeat(&self) {
-        self.state.lock().queue.heartbeat(&self.wake);
+    fn keepalive(&self) {
+        // Statuses are more frequent than keepalives.
+        if self.lane != Lane::Liveness {
+            self.state.lock().queue.signal(FrameKind::Keepalive, &self.wake);
+        }
     }
 
     fn record_contact(&self) {
@@ -450,18 +455,25 @@ impl super::connection::ConnectionEnd for Link {
     }
 
     fn record_fragment(&self, call: u64) {
-        self.state.lock().pending.record_fragment(call);
+        let mut state = self.state.lock();
+        state.has_delivered = true;
+        state.pending.record_fragment(call);
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
-        if frame.kind == FrameKind::Pong {
-            return Ok(self.context.probes.receive_pong(self.node, self.lane, frame)?);
+        match frame.kind {
+            FrameKind::Response | FrameKind::Dropped => {
+                let mut state = self.state.lock();
+                state.has_delivered = true;
+                state.pending.finish(frame.call, result_of(frame));
+            }
+            FrameKind::Pong => self.state.lock().has_delivered = true,
+            FrameKind::Status => {
+                let status = self.context.status.receive(self.node, self.lane, false, frame.body)?;
+                self.detector.record_status(&self.context, status.flags.is_stalled, status.excused);
+            }
+            other => return Err(CloseReason::Unexpected(other)),
         }
-        if !matches!(frame.kind, FrameKind::Response | FrameKind::Dropped) {
-            return Err(CloseReason::Unexpected(frame.kind));
-        }
-        let call = frame.call;
-        self.state.lock().pending.finish(call, result_of(frame));
         Ok(())
     }
 }
@@ -491,6 +503,8 @@ struct LinkState {
     /// The latest connection that the peer has opened in reverse, until the link uses it.
     offer: Option<Dialled>,
     must_redial: bool,
+    /// Whether a response or a pong has arrived. A keepalive would prove only one direction.
+    has_delivered: bool,
 }
 
 /// A queued call. Dropping it cancels the call: if its frame is still queued, it is not sent.

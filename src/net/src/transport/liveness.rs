@@ -1,10 +1,10 @@
-//! Node liveness: a thread that notifies the peers while this node's event loop is stalled, so that they do
-//! not mistake one slow command for a failure (`docs/design/failover.md`).
+//! Node liveness: a thread that sends the status messages, also while this node's event loop is stalled, so
+//! that peers mistake one slow command neither for a failure nor for a slow network
+//! (`docs/design/failover.md`).
 //!
 //! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
-//! neither node. It sends stall notices only during a stall, and for at most [`STALL_MAX`]. A dead or paused
-//! process sends none. The thread also probes the links, so that a stall does not look like a slow network.
-//! In a simulation, the thread is a task of the node's only runtime.
+//! neither node. A dead or paused process sends nothing. In a simulation, the thread is a task of the node's
+//! only runtime.
 
 use std::future::pending;
 use std::io;
@@ -12,40 +12,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, RuntimeMetrics};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 
 use super::Lane;
 use super::context::{LastContact, TransportContext};
-use super::options::{PROBE_INTERVAL, SUSPECT_HEARTBEATS, stall_threshold};
+use super::options::{SUSPECT_HEARTBEATS, stall_threshold};
 use super::shared_state::TransportShared;
-use crate::limits::STALL_MAX;
 
 /// The progress of this node's event loop.
 #[derive(Debug, Default)]
 pub(super) struct EventLoop {
     last_heartbeat: LastContact,
     last_stall: LastContact,
+    heartbeat: Notify,
 }
 
 impl EventLoop {
     /// Records that the event loop has run the heartbeat task.
     pub(super) fn record_heartbeat(&self, context: &TransportContext) {
         // After a process pause, this task may run before the liveness thread.
-        if self.time_until_stall(context).is_zero() {
+        if self.is_late(context) {
             self.last_stall.record(context);
         }
         self.last_heartbeat.record(context);
+        self.heartbeat.notify_one();
     }
 
     /// Returns whether the event loop is stalled or has only just resumed.
     pub(super) fn is_stalled(&self, context: &TransportContext) -> bool {
-        self.time_until_stall(context).is_zero() || is_recent(&self.last_stall, context)
+        self.is_late(context) || is_recent(&self.last_stall, context)
     }
 
-    fn time_until_stall(&self, context: &TransportContext) -> Duration {
-        let since_heartbeat = self.last_heartbeat.ago(context).unwrap_or_default();
-        stall_threshold(context.heartbeat).saturating_sub(since_heartbeat)
+    fn is_late(&self, context: &TransportContext) -> bool {
+        self.last_heartbeat.ago(context) >= Some(stall_threshold(context.heartbeat))
     }
 }
 
@@ -56,25 +56,10 @@ pub(super) fn is_recent(stall: &LastContact, context: &TransportContext) -> bool
 }
 
 /// Starts liveness for the current runtime.
-pub(super) async fn start(shared: &Arc<TransportShared>) -> io::Result<()> {
-    let context = &shared.context;
+pub(super) async fn start(context: &TransportContext) -> io::Result<()> {
     let runtime = if context.net.is_simulated() { Handle::current() } else { start_thread(context).await? };
     context.liveness_runtime.get_or_init(|| runtime);
-    let workers = Workers { metrics: Handle::current().metrics(), last_sample: Vec::new() };
-    let task = context.task_monitor.essential("liveness", report_stalls(Arc::clone(shared), workers));
-    context.spawn_for(Lane::Liveness, task);
-    context.spawn_for(
-        Lane::Liveness,
-        context.task_monitor.essential("link probes", probe_links(Arc::clone(shared))),
-    );
     Ok(())
-}
-
-async fn probe_links(shared: Arc<TransportShared>) {
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        shared.peers.probe(&shared.context);
-    }
 }
 
 /// Starts a thread with a runtime of its own. It ends when the transport stops or its runtime is dropped.
@@ -100,21 +85,23 @@ async fn start_thread(context: &TransportContext) -> io::Result<Handle> {
     Ok(runtime)
 }
 
-async fn report_stalls(shared: Arc<TransportShared>, mut workers: Workers) {
+/// Sends the statuses after each heartbeat of `event_loop`, and at the same rate while that is stalled.
+pub(super) async fn send_statuses(shared: Arc<TransportShared>, event_loop: RuntimeMetrics) {
     let context = &shared.context;
-    let mut stalled_since = None;
+    let mut workers = Workers { metrics: event_loop, last_sample: Vec::new() };
+    let mut is_late = false;
     loop {
-        let time_until_stall = context.event_loop.time_until_stall(context);
-        if workers.any_blocked() || time_until_stall.is_zero() {
-            if stalled_since.get_or_insert_with(Instant::now).elapsed() < STALL_MAX {
-                context.event_loop.last_stall.record(context);
-                shared.peers.send_stall_notices();
-            }
-        } else {
-            stalled_since = None;
+        let wait = if is_late { context.heartbeat } else { stall_threshold(context.heartbeat) };
+        is_late = timeout(wait, context.event_loop.heartbeat.notified()).await.is_err();
+        let is_stalled = workers.any_blocked() || is_late;
+        if is_stalled {
+            context.event_loop.last_stall.record(context);
         }
-        let pause = if stalled_since.is_some() { Duration::ZERO } else { time_until_stall };
-        sleep(pause.max(context.heartbeat)).await;
+        for (node, status) in shared.peers.send_statuses(context, is_stalled) {
+            for outbox in shared.outboxes(node, Lane::Liveness) {
+                outbox.send_status(status.clone());
+            }
+        }
     }
 }
 
@@ -151,6 +138,7 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
+    use std::time::Instant;
 
     use super::*;
 

@@ -36,7 +36,6 @@ mod network_backend;
 mod options;
 mod peers;
 mod pending_calls;
-mod probes;
 mod relay;
 mod responder;
 mod routes;
@@ -45,10 +44,11 @@ mod shared_state;
 #[cfg(feature = "simulation")]
 mod simulated_net;
 mod stats;
+mod status;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_common::task_supervision::TaskMonitor;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub use self::duplicate::Duplicate;
@@ -81,7 +82,7 @@ pub enum Lane {
     Control,
     /// Snapshot chunks, pieces of frozen views and access frequencies, which must not delay requests.
     Bulk,
-    /// Stall notices and probes, which the liveness thread sends and receives. This lane carries no calls.
+    /// Status messages, which the liveness thread sends and receives. This lane carries no calls.
     Liveness,
 }
 
@@ -129,8 +130,8 @@ pub struct TransportConfig {
     pub listen: SocketAddr,
     /// The network to use.
     pub net: Net,
-    /// The interval of heartbeats to every peer, which lets the failure detector treat silence as a failure
-    /// ([`Health`]).
+    /// The interval of status messages at their full rate, from which the timeouts of the failure detector
+    /// ([`Health`]) and of the routes derive.
     pub heartbeat: Duration,
 }
 
@@ -148,7 +149,8 @@ impl Transport {
     ///
     /// If the address cannot be bound. If the port is taken, the error names it.
     pub async fn bind(config: TransportConfig) -> std::io::Result<Self> {
-        Self::bind_with(config, Tuning::default()).await
+        let tuning = Tuning::new(config.heartbeat);
+        Self::bind_with(config, tuning).await
     }
 
     async fn bind_with(config: TransportConfig, tuning: Tuning) -> std::io::Result<Self> {
@@ -187,6 +189,8 @@ impl Transport {
         shared.context.spawn_essential("reverse connections", in_reverse);
         self.accept();
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
+        let statuses = liveness::send_statuses(shared.clone(), Handle::current().metrics());
+        shared.context.spawn_for(Lane::Liveness, shared.context.task_monitor.essential("liveness", statuses));
     }
 
     /// Starts the liveness thread, which probes the links and notifies the peers while this node's event loop
@@ -196,7 +200,7 @@ impl Transport {
     ///
     /// If the thread or its runtime cannot be created.
     pub async fn start_liveness(&self) -> std::io::Result<()> {
-        liveness::start(&self.shared).await
+        liveness::start(&self.shared.context).await
     }
 
     /// Returns whether the event loop of a node, which may be this one, is stalled or has only just resumed.
@@ -270,7 +274,8 @@ impl Transport {
     }
 
     /// Like [`Self::call`] on [`Lane::Control`], but later calls may overtake this one if it is large. Use it
-    /// for calls that contain values, which would otherwise delay Raft messages.
+    /// for calls that contain values, which would otherwise delay Raft messages. These are clients'
+    /// requests, so the node is then [monitored](Self::monitor).
     ///
     /// # Errors
     ///
@@ -309,17 +314,17 @@ impl Transport {
 
     /// Returns this node's view of its links to the peers.
     pub fn links(&self) -> LinkReport {
-        self.shared.context.probes.routes().own_report()
+        self.shared.context.status.routes().own_report()
     }
 
     /// Returns the direct links between all nodes, as far as this node knows them.
     pub fn connectivity(&self) -> Connectivity {
-        self.shared.context.probes.routes().connectivity()
+        self.shared.context.status.routes().connectivity()
     }
 
     /// Returns for how long no route to a peer has worked. Messages from that peer may still arrive.
     pub fn unreachable_for(&self, node: NodeId) -> Duration {
-        self.shared.context.probes.routes().unreachable_for(node)
+        self.shared.context.heartbeat * self.shared.context.status.routes().unreachable_for(node)
     }
 
     /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at
@@ -330,7 +335,7 @@ impl Transport {
 
     /// Returns the longest [`Self::round_trip`] to any peer.
     pub fn longest_round_trip(&self) -> Duration {
-        let measured_ms = self.shared.context.probes.longest_round_trip_ms();
+        let measured_ms = self.shared.context.status.longest_round_trip_ms();
         Duration::from_millis(measured_ms.min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
@@ -354,8 +359,8 @@ impl Transport {
     }
 
     /// Returns the time since this node last received anything from a peer, on a connection in either
-    /// direction, or `None` if nothing has arrived since [`Self::set_peer`]. It stays near one heartbeat
-    /// interval while the peer is up and connected.
+    /// direction, or `None` if nothing has arrived since [`Self::set_peer`]. It stays within the interval of
+    /// status messages while the peer is up and connected.
     pub fn last_contact(&self, node: NodeId) -> Option<Duration> {
         if node == self.shared.context.node {
             return Some(Duration::ZERO);
@@ -368,12 +373,38 @@ impl Transport {
         Some(self.shared.peers.detector(node)?.health())
     }
 
+    /// Makes this node and a peer notice each other's failure as early as possible, for the next
+    /// [`MONITORED_FOR`](crate::limits::MONITORED_FOR). Without this or a pending call, it may take ten more
+    /// heartbeats.
+    pub fn monitor(&self, node: NodeId) {
+        if let Some(detector) = self.shared.peers.detector(node) {
+            detector.monitor(&self.shared.context);
+        }
+    }
+
+    /// Returns a timeout of failure detection for the configured heartbeat, given that for the default one.
+    pub fn scaled(&self, timeout: Duration) -> Duration {
+        crate::limits::scaled(timeout, self.shared.context.heartbeat)
+    }
+
+    /// Replaces this node's report, which the next status brings to every peer.
+    pub fn publish_report(&self, report: Bytes) {
+        self.shared.context.status.publish(report);
+    }
+
+    /// Returns the latest report of each peer, even if that has failed since. It is empty until the peer has
+    /// published one.
+    pub fn watch_reports(&self) -> watch::Receiver<BTreeMap<NodeId, Bytes>> {
+        self.shared.context.status.reports.subscribe()
+    }
+
     /// Returns the health of every peer, ordered by id.
     pub fn healths(&self) -> Vec<(NodeId, Health)> {
         self.shared.peers.health()
     }
 
-    /// Returns a receiver that changes whenever the state of a peer changes.
+    /// Returns a receiver that changes whenever the state of a peer changes, or [`Self::reaches`] becomes
+    /// false.
     pub fn watch_health(&self) -> watch::Receiver<u64> {
         self.shared.context.watch_health()
     }

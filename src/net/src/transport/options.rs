@@ -3,28 +3,32 @@
 
 use std::time::Duration;
 
+use crate::limits::scaled;
+
 /// The timeout of one attempt to connect, including hello and welcome, in addition to [`DIAL_ROUND_TRIPS`].
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The round trips that a connection needs at most: for TCP, for TLS, for the relay's welcome and for the
 /// peer's.
 pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval at which each end of a connection checks for silence, and sends a heartbeat if it is idle.
-pub(super) const LIVENESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of missed heartbeats after which deferrable messages are no longer sent to a peer.
-pub(super) const QUIET_HEARTBEATS: u32 = 3;
+/// The interval at which each end of a connection checks for silence, and sends a keepalive.
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The number of keepalive intervals without any data after which a connection is closed, since the other end
+/// may have vanished. They outlast one interval and the longest tolerated stall.
+pub(super) const SILENT_INTERVALS_MAX: u32 = 3;
+/// The heartbeat intervals between the statuses of two nodes if neither needs the full rate.
+pub(super) const SLOW_STATUS_HEARTBEATS: u32 = 10;
+/// The number of missed heartbeats after which deferrable messages are no longer sent to a peer. Jitter alone
+/// can cause one miss.
+pub(super) const QUIET_HEARTBEATS: u32 = 2;
 /// The number of missed heartbeats after which a peer is suspected. If the round trip suddenly rises to the
 /// largest supported one, the resulting gap is shorter.
-pub(super) const SUSPECT_HEARTBEATS: u32 = 10;
-pub(super) const DOWN_HEARTBEATS: u32 = 40;
-/// Returns the time without a heartbeat after which the event loop counts as stalled. It is well below
-/// [`SUSPECT_HEARTBEATS`] intervals, and lets the liveness thread of a healthy node sleep for two.
+pub(super) const SUSPECT_HEARTBEATS: u32 = 4;
+pub(super) const DOWN_HEARTBEATS: u32 = 10;
+/// Returns the time without a heartbeat after which the event loop counts as stalled.
 pub(super) fn stall_threshold(heartbeat: Duration) -> Duration {
-    heartbeat * 5 / 2
+    heartbeat * 3 / 2
 }
-/// The number of liveness intervals without any data after which a connection is closed, since the other end
-/// may have vanished.
-pub(super) const SILENT_INTERVALS_MAX: u32 = 5;
 /// The pause before the second attempt to connect. It doubles up to [`BACKOFF_MAX`]. Failed accepts use it
 /// too.
 pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -41,10 +45,7 @@ pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NO
 /// How long a relay keeps a connection on which one direction makes no progress. The ends give up much
 /// earlier, but their FIN may not arrive.
 pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval at which a node probes its direct link to each peer. The next four limits count these
-/// intervals.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// After this many intervals without a response, a direct link counts as broken.
+/// After this many heartbeat intervals without an echo, a direct link counts as broken.
 pub(super) const PROBES_MISSED_MAX: u32 = 3;
 /// Another route must be far better for this many intervals before it is used.
 pub(super) const REROUTE_AFTER: u32 = 4;
@@ -55,9 +56,8 @@ pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
 pub(super) const REPORT_AGE_MAX: u32 = PROBES_MISSED_MAX + REROUTE_AFTER - 1;
 /// The round trip of a link is the median of this many probes.
 pub(super) const ROUND_TRIP_SAMPLES: usize = 9;
-/// Replaces [`BACKOFF_MAX`] for the connection that carries the probes. A restarted peer is then found
-/// directly before it is found through a relay.
-pub(super) const PROBE_BACKOFF_MAX: Duration = Duration::from_millis(160);
+/// Peers are told of a new round trip if it differs by this many ms and an eighth.
+pub(super) const ROUND_TRIP_JITTER_MS: u32 = 20;
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
@@ -75,19 +75,26 @@ pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 pub(super) struct Tuning {
     pub(super) dial: Duration,
     pub(super) hello: Duration,
-    pub(super) liveness: Duration,
+    pub(super) keepalive: Duration,
     pub(super) redial_for: Duration,
     pub(super) inbound_max: usize,
 }
 
-impl Default for Tuning {
-    fn default() -> Self {
+impl Tuning {
+    pub(super) fn new(heartbeat: Duration) -> Self {
         Self {
-            dial: DIAL_TIMEOUT,
-            hello: HELLO_TIMEOUT,
-            liveness: LIVENESS_INTERVAL,
+            dial: scaled(DIAL_TIMEOUT, heartbeat),
+            hello: scaled(HELLO_TIMEOUT, heartbeat),
+            keepalive: scaled(KEEPALIVE_INTERVAL, heartbeat),
             redial_for: REDIAL_FOR,
             inbound_max: INBOUND_CONNECTIONS_MAX,
         }
+    }
+}
+
+#[cfg(test)]
+impl Default for Tuning {
+    fn default() -> Self {
+        Self::new(crate::limits::HEARTBEAT_DEFAULT)
     }
 }

@@ -10,9 +10,11 @@ use super::context::TransportContext;
 use super::dial::FirstHop;
 use super::failure_detector::FailureDetector;
 use super::failure_detector_state::Health;
+use super::frame::PeerFrame;
 use super::link::{Link, Source};
 use super::routes::Route;
 use super::stats::PeerStats;
+use super::status::StatusFlags;
 use super::{CallError, Lane};
 
 #[derive(Debug)]
@@ -48,6 +50,11 @@ impl Peer {
         [&self.control, &self.bulk, &self.liveness]
     }
 
+    fn set_source(&self, source: &Source) {
+        self.control.set_source(source);
+        self.bulk.set_source(source);
+    }
+
     fn close(&self, reason: &str) {
         for link in self.links() {
             link.close(reason);
@@ -66,7 +73,7 @@ impl Peers {
         if context.is_stopped() || old.is_some_and(|peer| peer.addr == addr) {
             return;
         }
-        context.probes.routes().add(node);
+        context.status.add(node);
         let detector =
             old.map_or_else(|| Arc::new(FailureDetector::new()), |peer| Arc::clone(&peer.detector));
         if let Some(old) = peers.insert(node, Peer::new(context, detector, node, addr)) {
@@ -75,7 +82,7 @@ impl Peers {
     }
 
     pub(super) fn remove(&self, context: &TransportContext, node: NodeId) {
-        context.probes.routes().remove(node);
+        context.status.remove(node);
         if let Some(peer) = self.0.write().remove(&node) {
             peer.close("the peer was removed");
         }
@@ -106,53 +113,72 @@ impl Peers {
         self.0.read().iter().map(|(&node, peer)| (node, peer.detector.health())).collect()
     }
 
-    /// Sends a heartbeat to every peer, and counts a miss for each peer that was silent since the last one.
-    pub(super) fn send_heartbeats(&self, context: &TransportContext) {
-        for peer in self.0.read().values() {
-            let dial = peer.detector.tick(context);
-            peer.control.send_heartbeat(dial);
+    /// Ends one heartbeat interval of the failure detectors, and connects to the peers that are alive.
+    pub(super) fn count_silence(&self, context: &TransportContext) {
+        for (&node, peer) in self.0.read().iter() {
+            let response_in = peer.control.has_pending_calls().then(|| context.round_trip_intervals(node));
+            let dial = peer.detector.tick(context, response_in);
+            if dial {
+                peer.control.connect();
+            }
             if context.liveness_runtime.get().is_some() && (dial || peer.control.is_connected()) {
                 peer.liveness.connect();
             }
         }
     }
 
-    /// Ends one probe interval: applies the chosen routes, and pings every peer.
-    pub(super) fn probe(&self, context: &TransportContext) {
-        let ping = context.probes.tick();
+    /// Applies the routes for the next interval, and sends the statuses that are due. Returns those that must
+    /// also be sent on the peer's own liveness connection.
+    pub(super) fn send_statuses(
+        &self,
+        context: &TransportContext,
+        is_stalled: bool,
+    ) -> Vec<(NodeId, PeerFrame)> {
         let peers = self.0.read();
         for (&node, peer) in peers.iter() {
-            let route = context.probes.routes().link(node).route;
-            let source = match route {
-                Route::Direct => Source::Dial(FirstHop::direct(&peer.addr)),
-                Route::Relay(via) => {
-                    let Some(relay) = peers.get(&via) else { continue };
-                    Source::Dial(FirstHop { addr: relay.addr.clone(), relay: Some(via) })
-                }
-                Route::Reverse => Source::Reverse,
-            };
-            peer.control.set_source(&source);
-            peer.bulk.set_source(&source);
-            peer.liveness.send_ping(&ping);
-            if route != Route::Direct {
-                peer.control.connect();
-                peer.control.send_ping(&ping);
+            // A lane that cannot connect needs another route, however well the other one works.
+            if peer.control.take_delivery() && !peer.bulk.is_down() {
+                context.status.routes().record_delivery(node);
+            }
+            if peer.detector.wants_full_rate(context) || context.status.routes().wants_full_rate(node) {
+                let intervals = context.round_trip_intervals(node);
+                peer.detector.expect_status_in(intervals);
+                context.status.routes().expect_status_in(node, intervals);
             }
         }
+        context.status.tick();
+        let mut copies = Vec::new();
+        for (&node, peer) in peers.iter() {
+            let routes = context.status.routes();
+            let route = routes.link(node).route;
+            let is_doubtful = routes.is_doubtful(node);
+            let wants_full_rate = routes.wants_full_rate(node) || peer.detector.wants_full_rate(context);
+            drop(routes);
+            match route {
+                Route::Direct => peer.set_source(&Source::Dial(FirstHop::direct(&peer.addr))),
+                Route::Relay(via) => {
+                    let Some(relay) = peers.get(&via) else { continue };
+                    peer.set_source(&Source::Dial(FirstHop { addr: relay.addr.clone(), relay: Some(via) }));
+                }
+                Route::Reverse => peer.set_source(&Source::Reverse),
+            }
+            if route != Route::Direct {
+                peer.control.connect();
+            }
+            let wants_pong = is_doubtful || peer.detector.wants_pong();
+            let flags = StatusFlags { is_stalled, wants_full_rate, wants_pong };
+            let Some(status) = context.status.next_for(node, flags) else { continue };
+            peer.liveness.send_status(&status);
+            if is_doubtful {
+                peer.control.send_status(&status);
+                copies.push((node, status));
+            }
+        }
+        copies
     }
 
     pub(super) fn addr(&self, node: NodeId) -> Option<String> {
         self.0.read().get(&node).map(|peer| peer.addr.clone())
-    }
-
-    pub(super) fn ids(&self) -> Vec<NodeId> {
-        self.0.read().keys().copied().collect()
-    }
-
-    pub(super) fn send_stall_notices(&self) {
-        for peer in self.0.read().values() {
-            peer.liveness.send_stall_notice();
-        }
     }
 
     pub(super) fn announce_cluster(&self) {

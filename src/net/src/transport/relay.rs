@@ -6,24 +6,31 @@
 //! separately.
 
 use std::io;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::time::timeout;
 
 use super::network_backend::PeerStream;
 use super::options::{READ_BUFFER_BYTES, RELAY_IDLE_TIMEOUT};
+use crate::limits::scaled;
 
 /// Copies both directions until one of them ends.
-pub(super) async fn splice(one: PeerStream, other: PeerStream) -> io::Result<()> {
+pub(super) async fn splice(one: PeerStream, other: PeerStream, heartbeat: Duration) -> io::Result<()> {
+    let idle_max = scaled(RELAY_IDLE_TIMEOUT, heartbeat);
     let (from_one, to_one) = split(one);
     let (from_other, to_other) = split(other);
     tokio::select! {
-        ended = copy(from_one, to_other) => ended,
-        ended = copy(from_other, to_one) => ended,
+        ended = copy(from_one, to_other, idle_max) => ended,
+        ended = copy(from_other, to_one, idle_max) => ended,
     }
 }
 
-async fn copy(mut input: impl AsyncRead + Unpin, mut output: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn copy(
+    mut input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+    idle_max: Duration,
+) -> io::Result<()> {
     let mut buffer = vec![0; READ_BUFFER_BYTES];
     loop {
         let forward = async {
@@ -32,7 +39,7 @@ async fn copy(mut input: impl AsyncRead + Unpin, mut output: impl AsyncWrite + U
             output.flush().await?;
             io::Result::Ok(bytes)
         };
-        if timeout(RELAY_IDLE_TIMEOUT, forward).await?? == 0 {
+        if timeout(idle_max, forward).await?? == 0 {
             return Ok(());
         }
     }

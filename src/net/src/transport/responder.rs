@@ -115,14 +115,12 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Queues a pong, unless the queue is full.
-    pub(super) fn pong(&self, pong: PeerFrame) {
-        let _ = self.state.lock().queue.push(pong);
-        self.wake.notify_one();
+    pub(super) fn send_status(&self, status: PeerFrame) {
+        self.state.lock().queue.set_status(status, &self.wake);
     }
 
-    pub(super) fn heartbeat(&self) {
-        self.state.lock().queue.heartbeat(&self.wake);
+    pub(super) fn signal(&self, kind: FrameKind) {
+        self.state.lock().queue.signal(kind, &self.wake);
     }
 
     /// Drops the queued responses and all later ones, and ends the connection.

@@ -1,10 +1,10 @@
 //! The route table: decides how this node connects to each peer (`docs/design/transport.md`). Pure: probe
 //! results and the passing of time are arguments.
 //!
-//! Each node probes its direct link to every peer, and the probes carry the sender's view of its own links.
+//! Each node probes its direct link to every peer with status messages, which carry its view of its links.
 //! From these reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al.,
 //! "Toward a Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted
-//! in probe intervals, so a process pause of any length counts as one. Routes affect only availability.
+//! in heartbeats, so a process pause of any length counts as one. Routes affect only availability.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use quorate_base::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::options::{
-    PROBE_INTERVAL, PROBES_MISSED_MAX, REPORT_AGE_MAX, REROUTE_AFTER, RETURN_TO_DIRECT_AFTER,
+    PROBES_MISSED_MAX, REPORT_AGE_MAX, REROUTE_AFTER, RETURN_TO_DIRECT_AFTER, ROUND_TRIP_JITTER_MS,
     ROUND_TRIP_SAMPLES,
 };
 use crate::limits::ROUND_TRIP_SLOW_MS;
@@ -39,6 +39,14 @@ pub struct PeerLink {
     pub direct_ms: Option<u32>,
     /// The round trip over `route`, in ms. `None` if no route works.
     pub round_trip_ms: Option<u32>,
+    /// Whether the peer sends statuses at the full rate. Otherwise the link may have been broken for a while.
+    pub is_monitored: bool,
+}
+
+impl PeerLink {
+    fn is_impaired(&self) -> bool {
+        self.route != Route::Direct || self.direct_ms.is_none_or(|ms| ms > ROUND_TRIP_SLOW_MS)
+    }
 }
 
 /// One node's view of all its links, by peer.
@@ -49,6 +57,10 @@ pub type LinkReport = BTreeMap<NodeId, PeerLink>;
 pub(super) struct RouteTable {
     node: NodeId,
     peers: BTreeMap<NodeId, PeerPath>,
+    /// The peers to which this node's direct link is impaired, or about to count as broken.
+    doubtful: Vec<NodeId>,
+    /// The peers to which another node reports an impaired link.
+    sought: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -58,8 +70,15 @@ struct PeerPath {
     samples: VecDeque<u32>,
     /// The intervals since a direct probe got a response.
     silent_for: u32,
+    /// The further intervals for which the peer has announced silence. They do not count.
+    excused: u32,
+    /// The further intervals for which the route in use counts as working, because it has delivered a
+    /// response.
+    delivers_for: u32,
     report: Option<LinkReport>,
-    /// The intervals since `report` arrived.
+    /// The nodes whose links are impaired in `report`.
+    impaired: Vec<NodeId>,
+    /// The intervals since a status confirmed `report`.
     report_age: u32,
     /// The consecutive intervals in which another route was preferable.
     outdone_for: u32,
@@ -67,9 +86,15 @@ struct PeerPath {
     unreachable_for: u32,
 }
 
+impl PeerPath {
+    fn recent_report(&self) -> Option<&LinkReport> {
+        self.report.as_ref().filter(|_| self.report_age <= REPORT_AGE_MAX)
+    }
+}
+
 impl RouteTable {
     pub(super) fn new(node: NodeId) -> Self {
-        Self { node, peers: BTreeMap::new() }
+        Self { node, peers: BTreeMap::new(), doubtful: Vec::new(), sought: BTreeSet::new() }
     }
 
     pub(super) fn add(&mut self, peer: NodeId) {
@@ -97,24 +122,82 @@ impl RouteTable {
         }
     }
 
-    pub(super) fn record_report(&mut self, peer: NodeId, report: LinkReport) {
-        if let Some(path) = self.peers.get_mut(&peer) {
+    /// Records a status, which has a report only if that has changed.
+    pub(super) fn record_status(&mut self, peer: NodeId, excused: u32, report: Option<LinkReport>) {
+        let Some(path) = self.peers.get_mut(&peer) else { return };
+        path.excused = excused;
+        path.link.is_monitored = excused == 0;
+        path.report_age = 0;
+        if let Some(report) = report {
+            path.impaired = report.iter().filter(|(_, link)| link.is_impaired()).map(|(&to, _)| to).collect();
             path.report = Some(report);
-            path.report_age = 0;
         }
     }
 
-    /// Ends one probe interval, and chooses the routes for the next.
+    /// Records that the route in use has delivered a response in this interval.
+    pub(super) fn record_delivery(&mut self, peer: NodeId) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.delivers_for = PROBES_MISSED_MAX + 1;
+        }
+    }
+
+    /// Shortens an announced silence, because this node has demanded the full rate.
+    pub(super) fn expect_status_in(&mut self, peer: NodeId, intervals: u32) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.excused = path.excused.min(intervals);
+        }
+    }
+
+    pub(super) fn is_doubtful(&self, peer: NodeId) -> bool {
+        self.doubtful.contains(&peer)
+    }
+
+    /// Returns whether the link to a peer is in doubt, or could be one hop of a route around such a link.
+    pub(super) fn wants_full_rate(&self, peer: NodeId) -> bool {
+        let could_relay = |&to: &NodeId| self.reported(peer, to).is_some_and(|link| link.direct_ms.is_some());
+        self.is_doubtful(peer) || self.sought.contains(&peer) || self.doubtful.iter().any(could_relay)
+    }
+
+    /// Returns whether the links differ from an earlier report in a way that matters to other nodes.
+    pub(super) fn has_changed_since(&self, report: &LinkReport) -> bool {
+        let differs = |now: Option<u32>, before: Option<u32>| match now.zip(before) {
+            Some((now, before)) => now.abs_diff(before) > ROUND_TRIP_JITTER_MS + before / 8,
+            None => now != before,
+        };
+        !self.peers.keys().eq(report.keys())
+            || self.peers.values().zip(report).any(|(PeerPath { link, .. }, (peer, before))| {
+                (link.route, link.is_impaired()) != (before.route, before.is_impaired())
+                    || differs(link.direct_ms, before.direct_ms)
+                    || differs(link.round_trip_ms, before.round_trip_ms)
+                    || link.is_monitored != before.is_monitored && self.sought.contains(peer)
+            })
+    }
+
+    /// Ends one heartbeat interval, and chooses the routes for the next.
     pub(super) fn tick(&mut self) {
-        for path in self.peers.values_mut() {
+        self.doubtful.clear();
+        self.sought.clear();
+        for (&peer, path) in &mut self.peers {
             path.link.direct_ms = median(&path.samples).filter(|_| path.silent_for < PROBES_MISSED_MAX);
-            path.silent_for = path.silent_for.saturating_add(1);
-            path.report_age = path.report_age.saturating_add(1);
-            if path.report_age > REPORT_AGE_MAX {
-                path.report = None;
+            path.delivers_for = path.delivers_for.saturating_sub(1);
+            if path.excused > 0 {
+                path.excused -= 1;
+            } else {
+                path.silent_for = path.silent_for.saturating_add(1);
+                path.report_age = path.report_age.saturating_add(1);
+            }
+            if path.recent_report().is_some() {
+                self.sought.extend(&path.impaired);
+            }
+            if path.link.is_impaired() || path.silent_for >= PROBES_MISSED_MAX {
+                self.doubtful.push(peer);
+            } else {
+                path.link.round_trip_ms = path.link.direct_ms;
+                path.outdone_for = 0;
+                path.unreachable_for = 0;
             }
         }
-        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+        for peer in self.doubtful.clone() {
             self.choose_route(peer);
         }
     }
@@ -123,18 +206,24 @@ impl RouteTable {
         let current = self.link(peer).route;
         let preferred = self.preferred_route(peer);
         let current_ms = self.round_trip_over(current, peer);
+        let preferred_ms = self.round_trip_over(preferred, peer);
+        let path = &self.peers[&peer];
+        let delivers = path.delivers_for > 0;
+        let is_outdone =
+            |ms: Option<u32>| ms.zip(preferred_ms).is_some_and(|(ms, other)| is_far_slower(Some(ms), other));
         let patience = match (current, preferred) {
+            // A slow link delays every status, and a node that lacks CPU time only some.
+            (Route::Direct, _) if delivers => {
+                is_outdone(path.samples.iter().min().copied()).then_some(REROUTE_AFTER)
+            }
             // Without the delay, a peer that has just failed would still look reachable in the reports of the
             // others.
             (Route::Direct, _) => Some(REROUTE_AFTER),
-            _ if current_ms.is_none() => Some(0),
+            _ if current_ms.is_none() && !delivers => Some(0),
             // A change of route fails the calls in flight, so it must not follow every recovery of a flapping
             // link.
-            (_, Route::Direct) => Some(RETURN_TO_DIRECT_AFTER),
-            _ => {
-                let preferred_ms = self.round_trip_over(preferred, peer);
-                preferred_ms.is_some_and(|ms| is_far_slower(current_ms, ms)).then_some(REROUTE_AFTER)
-            }
+            (_, Route::Direct) => preferred_ms.map(|_| RETURN_TO_DIRECT_AFTER),
+            _ => is_outdone(current_ms).then_some(REROUTE_AFTER),
         };
         let patience = patience.filter(|_| preferred != current);
         let outdone_for = if patience.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
@@ -144,7 +233,7 @@ impl RouteTable {
         let Some(path) = self.peers.get_mut(&peer) else { return };
         path.outdone_for = if route == current { outdone_for } else { 0 };
         path.unreachable_for =
-            if round_trip_ms.is_none() { path.unreachable_for.saturating_add(1) } else { 0 };
+            if round_trip_ms.is_none() && !delivers { path.unreachable_for.saturating_add(1) } else { 0 };
         path.link = PeerLink { route, round_trip_ms, ..path.link };
     }
 
@@ -161,7 +250,10 @@ impl RouteTable {
             let is_last_resort = route == Route::Reverse && (is_relayed || is_silent);
             Some((is_last_resort, self.round_trip_over(route, peer)?, route))
         };
-        let relays = self.peers.keys().filter(|&&via| via != peer).map(|&via| Route::Relay(via));
+        let is_monitored = |&via: &NodeId| {
+            self.link(via).is_monitored && self.reported(via, peer).is_some_and(|link| link.is_monitored)
+        };
+        let relays = self.peers.keys().copied().filter(is_monitored).map(Route::Relay);
         let alternatives = [Route::Reverse].into_iter().chain(relays).filter_map(rank);
         match alternatives.min_by_key(|&(is_last_resort, ms, _)| (is_last_resort, ms)) {
             Some((_, ms, route)) if is_far_slower(self.link(peer).direct_ms, ms) => route,
@@ -183,20 +275,23 @@ impl RouteTable {
     }
 
     fn reported(&self, from: NodeId, to: NodeId) -> Option<PeerLink> {
-        self.peers.get(&from)?.report.as_ref()?.get(&to).copied()
+        self.peers.get(&from)?.recent_report()?.get(&to).copied()
     }
 
     pub(super) fn link(&self, peer: NodeId) -> PeerLink {
         self.peers.get(&peer).map(|path| path.link).unwrap_or_default()
     }
 
-    /// Returns whether a peer waits for this node to connect on its behalf.
-    pub(super) fn needs_reverse(&self, peer: NodeId) -> bool {
-        self.reported(peer, self.node).is_some_and(|link| link.route == Route::Reverse)
+    /// Returns the peers that wait for this node to connect on their behalf.
+    pub(super) fn reverse_peers(&self) -> Vec<NodeId> {
+        let waits =
+            |&peer: &NodeId| self.reported(peer, self.node).is_some_and(|link| link.route == Route::Reverse);
+        self.peers.keys().copied().filter(waits).collect()
     }
 
-    pub(super) fn unreachable_for(&self, peer: NodeId) -> Duration {
-        PROBE_INTERVAL * self.peers.get(&peer).map_or(0, |path| path.unreachable_for)
+    /// Returns for how many intervals no route has worked.
+    pub(super) fn unreachable_for(&self, peer: NodeId) -> u32 {
+        self.peers.get(&peer).map_or(0, |path| path.unreachable_for)
     }
 
     pub(super) fn longest_round_trip_ms(&self) -> u32 {
@@ -208,7 +303,8 @@ impl RouteTable {
     }
 
     pub(super) fn connectivity(&self) -> Connectivity {
-        let reports = self.peers.iter().filter_map(|(&peer, path)| Some((peer, path.report.clone()?)));
+        let reports =
+            self.peers.iter().filter_map(|(&peer, path)| Some((peer, path.recent_report()?.clone())));
         Connectivity(reports.chain([(self.node, self.own_report())]).collect())
     }
 }
@@ -298,7 +394,7 @@ mod tests {
                         let is_relayed = |link: PeerLink| matches!(link.route, Route::Relay(_));
                         let is_connected = direct(node, peer).or(direct(peer, node)).is_some();
                         if is_connected || is_relayed(table.link(peer)) || is_relayed(report[&node]) {
-                            table.record_report(peer, report.clone());
+                            table.record_status(peer, 0, Some(report.clone()));
                         }
                     }
                     table.tick();
@@ -339,6 +435,23 @@ mod tests {
         assert_eq!(mesh.route(1, 2), Route::Direct);
     }
 
+    /// Regression test: nodes under valgrind kept replacing working connections.
+    #[test]
+    fn connection_that_delivers_is_left_only_for_a_measurably_faster_route() {
+        for (round_trips, route) in [
+            ([None; 4], Route::Direct),
+            ([Some(900), Some(900), Some(900), Some(5)], Route::Direct),
+            ([Some(900); 4], Route::Relay(3)),
+        ] {
+            let mut mesh = Mesh::of(3);
+            for ms in round_trips.repeat(6) {
+                mesh.0.get_mut(&1).unwrap().record_delivery(2);
+                mesh.run(1, |from, to| if joins(from, to, [1, 2]) { ms } else { Some(1) });
+            }
+            assert_eq!(mesh.route(1, 2), route, "{round_trips:?}");
+        }
+    }
+
     #[test]
     fn silent_node_causes_no_change_of_route() {
         let mut mesh = Mesh::of(3);
@@ -346,7 +459,7 @@ mod tests {
             mesh.run(1, |from, to| (from != 1 && to != 1).then_some(1));
             assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Direct; 2]);
         }
-        assert!(mesh.0[&2].unreachable_for(1) > Duration::ZERO && mesh.impaired(2).is_empty());
+        assert!(mesh.0[&2].unreachable_for(1) > 0 && mesh.impaired(2).is_empty());
     }
 
     #[test]
@@ -354,7 +467,7 @@ mod tests {
         let mut mesh = Mesh::of(3);
         mesh.run(DETECTED + 1, |_, to| (to != 1).then_some(1));
         assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Reverse, Route::Direct]);
-        assert!(mesh.0[&1].needs_reverse(2) && mesh.impaired(2).is_empty());
+        assert!(mesh.0[&1].reverse_peers() == [2, 3] && mesh.impaired(2).is_empty());
         mesh.run(2 * DETECTED, |from, to| (to != 1 && !joins(from, to, [1, 2])).then_some(1));
         assert_eq!([mesh.route(2, 1), mesh.route(1, 2)], [Route::Reverse, Route::Relay(3)]);
     }

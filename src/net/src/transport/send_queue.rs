@@ -17,6 +17,7 @@ pub(super) struct Full;
 /// The queue of outgoing frames, in the order in which they will be written.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
+    status: Option<PeerFrame>,
     frames: VecDeque<PeerFrame>,
     bytes: usize,
     messages_max: usize,
@@ -78,30 +79,25 @@ impl SendQueue {
         self.frames.push_front(frame);
     }
 
-    /// Queues a heartbeat and wakes the writer, unless other frames are queued. Any frame shows that the
+    /// Queues an empty frame and wakes the writer, unless other frames are queued. Any frame shows that the
     /// sender is alive.
-    pub(super) fn heartbeat(&mut self, wake: &Notify) {
+    pub(super) fn signal(&mut self, kind: FrameKind, wake: &Notify) {
         if self.frames.is_empty() {
-            self.signal(FrameKind::Heartbeat, wake);
+            self.push_first(PeerFrame::control(kind, Bytes::new()));
+            wake.notify_one();
         }
     }
 
-    /// Queues a stall notice and wakes the writer, unless a notice is already next. No other frame can
-    /// replace it, and the timer of the probes may queue a ping just before each notice.
-    pub(super) fn stall_notice(&mut self, wake: &Notify) {
-        if self.frames.front().is_none_or(|next| next.kind != FrameKind::Stalled) {
-            self.signal(FrameKind::Stalled, wake);
-        }
-    }
-
-    fn signal(&mut self, kind: FrameKind, wake: &Notify) {
-        self.push_first(PeerFrame::control(kind, Bytes::new()));
+    /// Replaces the status that waits to be sent, and wakes the writer.
+    pub(super) fn set_status(&mut self, status: PeerFrame, wake: &Notify) {
+        self.status = Some(status);
         wake.notify_one();
     }
 
     /// Moves about [`WRITE_BATCH_BYTES`] of frames and one fragment to `batch`, dropping the frames for which
     /// `keep` returns `false`. A frame whose first fragment was taken is always completed.
     pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {
+        batch.extend(self.status.take());
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
             && let Some(frame) = self.frames.pop_front()
@@ -131,6 +127,7 @@ impl SendQueue {
     }
 
     pub(super) fn clear(&mut self) {
+        self.status = None;
         self.fragmented.clear();
         self.fragmented_bytes = 0;
         self.frames.clear();
@@ -162,18 +159,17 @@ mod tests {
     }
 
     #[test]
-    fn queued_ping_replaces_a_heartbeat_but_not_a_stall_notice() {
+    fn only_the_newest_status_and_one_signal_wait() {
         let mut queue = SendQueue::new(10, usize::MAX);
         let wake = Notify::new();
-        queue.push(PeerFrame::control(FrameKind::Ping, Bytes::new())).unwrap();
-        for _ in 0..2 {
-            queue.heartbeat(&wake);
-            queue.stall_notice(&wake);
+        for body in ["old", "new"] {
+            queue.signal(FrameKind::Pong, &wake);
+            queue.set_status(PeerFrame::control(FrameKind::Status, body.into()), &wake);
         }
         let mut batch = Vec::new();
         queue.take(&mut batch, |_| true);
-        let kinds: Vec<_> = batch.iter().map(|frame| frame.kind).collect();
-        assert_eq!(kinds, [FrameKind::Stalled, FrameKind::Ping]);
+        let bodies: Vec<_> = batch.into_iter().map(|frame| frame.body).collect();
+        assert_eq!(bodies, ["new", ""]);
     }
 
     #[test]

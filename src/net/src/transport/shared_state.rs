@@ -73,10 +73,11 @@ impl TransportShared {
         }
     }
 
-    pub(super) fn record_stall(&self, node: NodeId) {
-        if let Some(detector) = self.peers.detector(node) {
-            detector.record_stall(&self.context);
-        }
+    /// Returns the connections of one lane that a node has opened to this one.
+    pub(super) fn outboxes(&self, node: NodeId, lane: Lane) -> Vec<Arc<Outbox>> {
+        let inbound = self.inbound.lock();
+        let accepted = inbound.values().filter(|peer| peer.node == node && peer.lane == lane);
+        accepted.map(|peer| Arc::clone(&peer.outbox)).collect()
     }
 
     pub(super) async fn call_self(

@@ -12,9 +12,9 @@ use super::Lane;
 /// The counters of a transport since it was bound, and its present state.
 #[derive(Debug, Clone)]
 pub struct TransportStats {
-    /// Frames received, except heartbeats, probes and handshakes.
+    /// Frames received, except status messages, keepalives and handshakes.
     pub frames_in: u64,
-    /// Frames handed to a socket, including heartbeats and probes.
+    /// Frames handed to a socket, including status messages and keepalives.
     pub frames_out: u64,
     /// Bytes received.
     pub bytes_in: u64,

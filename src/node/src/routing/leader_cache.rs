@@ -1,5 +1,5 @@
-//! The leader cache. Leaders are learned from local replicas, from redirect hints, and by polling the other
-//! nodes.
+//! The leader cache. Leaders are learned from local replicas, from redirect hints, and from the other nodes'
+//! reports.
 //!
 //! Correctness does not depend on it: a node that is not the leader says so, and unresponsive nodes are
 //! skipped.

@@ -165,6 +165,7 @@ impl Coordinator {
     /// Waits until the deadline passes, the leadership ends, or the holder's node is down.
     async fn latch_expired(&self, replica: &Group, holder: NodeId, deadline: Instant) {
         loop {
+            self.router.storage.transport.monitor(holder);
             sleep(left(deadline).min(LATCH_CHECK_INTERVAL)).await;
             let is_holder_down = holder != self.router.id && self.router.is_unresponsive(holder);
             if Instant::now() >= deadline || !replica.leads() || is_holder_down {

@@ -25,7 +25,7 @@ use quorate_util::clock;
 
 use crate::limits::{
     DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,
-    MEMORY_SCRIPT_RESERVE_DIVISOR, PEER_DISKS_INTERVAL,
+    MEMORY_SCRIPT_RESERVE_DIVISOR, REPORT_INTERVAL,
 };
 use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
@@ -48,7 +48,7 @@ struct NodeMemory {
 /// Decides whether this node accepts a request.
 pub struct Admission {
     router: Arc<Router>,
-    /// The peers whose disks were full when last polled, at most about two [`PEER_DISKS_INTERVAL`]s ago.
+    /// The peers whose disks were full in their last reports, at most about two [`REPORT_INTERVAL`]s ago.
     pub full_peers: Mutex<BTreeMap<NodeId, Shortage>>,
     /// The capacities of the other nodes, as last polled.
     pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
@@ -271,7 +271,7 @@ impl Admission {
             full.join(", "),
         );
         let error = Error::not_applied(ErrorKind::DiskFull, detail).group(replica.id());
-        Err(Declined::Error(error.retry_after_ms(PEER_DISKS_INTERVAL.as_millis() as u64)))
+        Err(Declined::Error(error.retry_after_ms(REPORT_INTERVAL.as_millis() as u64)))
     }
 
     /// Returns whether the other voters with free disk space form a majority, so that a leadership transfer

@@ -39,7 +39,7 @@ impl Disk {
                 node: NODE,
                 listen,
                 net: Net::Tcp,
-                heartbeat: quorate_net::limits::peer_heartbeat_interval(50),
+                heartbeat: quorate_net::limits::HEARTBEAT_DEFAULT,
             })
             .await
             .unwrap(),

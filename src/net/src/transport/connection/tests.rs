@@ -47,7 +47,7 @@ impl ConnectionEnd for Once {
         Ok(())
     }
 
-    fn heartbeat(&self) {}
+    fn keepalive(&self) {}
 
     fn record_contact(&self) {}
 
@@ -61,8 +61,7 @@ impl ConnectionEnd for Once {
 async fn buffered_writer_is_flushed_after_each_batch() {
     let frame = PeerFrame { kind: FrameKind::Call, service: 1, call: 1, body: Bytes::from_static(b"body") };
     let end = Once { frame: parking_lot::Mutex::new(Some(frame.clone())), wake: Notify::new() };
-    let context =
-        TransportContext::new(1, Net::Tcp, crate::limits::peer_heartbeat_interval(50), Tuning::default());
+    let context = TransportContext::new(1, Net::Tcp, crate::limits::HEARTBEAT_DEFAULT, Tuning::default());
     let (near, mut far) = tokio::io::duplex(1000);
     let (mut input, output) = tokio::io::split(near);
     let mut output = tokio::io::BufWriter::new(output);

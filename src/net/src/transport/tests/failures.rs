@@ -91,8 +91,8 @@ async fn reconnects_to_a_restarted_peer() {
 }
 
 #[tokio::test]
-async fn heartbeats_keep_an_idle_connection_open() {
-    let tuning = Tuning { liveness: Duration::from_millis(10), ..Tuning::default() };
+async fn keepalives_keep_an_idle_connection_open() {
+    let tuning = Tuning { keepalive: Duration::from_millis(10), ..Tuning::default() };
     let one = start_at(1, any_port(), tuning, echo()).await;
     let two = start_at(2, any_port(), tuning, echo()).await;
     introduce(&one, 2, &two);
@@ -101,7 +101,7 @@ async fn heartbeats_keep_an_idle_connection_open() {
     one.set_peer(3, &listener.local_addr().unwrap().to_string());
     let (result, _silent) = tokio::join!(call(&one, 3, "x"), Raw::welcome(&listener, 3, 0));
     assert!(
-        matches!(&result, Err(CallError::Lost(reason)) if reason.contains("stopped sending heartbeats")),
+        matches!(&result, Err(CallError::Lost(reason)) if reason.contains("stopped sending keepalives")),
         "{result:?}"
     );
     assert!(one.stats().peers[0].connected, "the other connection was idle longer and stands");
@@ -150,7 +150,7 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
 async fn peer_that_reads_no_responses_is_disconnected() {
     let large = Bytes::from(vec![0; FRAGMENT_BYTES]);
     let handler = FnHandler(move |_, _, _, responder: Responder| responder.send(large.clone()));
-    let tuning = Tuning { liveness: 2 * LONG, ..Tuning::default() };
+    let tuning = Tuning { keepalive: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, Arc::new(handler)).await;
     let (mut raw, _welcome) = Raw::hello(&two, HELLO).await;
     let call = PeerFrame { kind: FrameKind::Call, service: 0, call: 1, body: Bytes::new() };
@@ -181,7 +181,7 @@ async fn shutdown_fails_calls_and_frees_the_port() {
         node: 3,
         listen: two.local_addr(),
         net: Net::Tcp,
-        heartbeat: crate::limits::peer_heartbeat_interval(50),
+        heartbeat: crate::limits::HEARTBEAT_DEFAULT,
     })
     .await;
     assert!(taken.unwrap_err().to_string().contains(&two.local_addr().to_string()));

@@ -76,7 +76,7 @@ pub(super) async fn start_on(
     tuning: Tuning,
     handler: Arc<dyn Handler>,
 ) -> Transport {
-    let config = TransportConfig { node, listen, net, heartbeat: crate::limits::peer_heartbeat_interval(50) };
+    let config = TransportConfig { node, listen, net, heartbeat: crate::limits::HEARTBEAT_DEFAULT };
     let transport = Transport::bind_with(config, tuning).await.unwrap();
     transport.serve(handler);
     transport
@@ -144,11 +144,11 @@ impl Raw {
         self.stream.write_all(&frame.to_bytes()).await.unwrap();
     }
 
-    /// Returns the next frame other than a heartbeat, or `None` if the connection was closed.
+    /// Returns the next frame other than a periodic one, or `None` if the connection was closed.
     pub(super) async fn read(&mut self) -> Option<PeerFrame> {
         loop {
             let frame = self.reader.read(&mut self.stream, FRAME_BYTES_MAX).await.ok()?;
-            if frame.kind != FrameKind::Heartbeat {
+            if !matches!(frame.kind, FrameKind::Keepalive | FrameKind::Status) {
                 return Some(frame);
             }
         }

@@ -11,7 +11,7 @@ use super::super::{CallError, Handler, Net, Route, Transport, TransportConfig};
 use super::harness::*;
 
 async fn start_probing(node: u64, handler: Arc<dyn Handler>) -> Transport {
-    let heartbeat = crate::limits::peer_heartbeat_interval(50);
+    let heartbeat = crate::limits::HEARTBEAT_DEFAULT;
     let config = TransportConfig { node, listen: any_port(), net: Net::Tcp, heartbeat };
     let transport = Transport::bind_with(config, Tuning::default()).await.unwrap();
     transport.set_cluster(7);

@@ -17,7 +17,7 @@ async fn bind(node: u64, network: &MemoryNet) -> std::io::Result<Transport> {
         node,
         listen,
         net: network.net(),
-        heartbeat: crate::limits::peer_heartbeat_interval(50),
+        heartbeat: crate::limits::HEARTBEAT_DEFAULT,
     })
     .await?;
     transport.serve(echo());

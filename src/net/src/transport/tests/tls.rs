@@ -64,7 +64,7 @@ fn for_hours(hours: i64) -> Validity {
 /// Node 1 with the one network, which knows node 2 with the other.
 async fn pair_on(one: Net, two: Net) -> (Transport, Transport) {
     // Heartbeats would hide a missing flush.
-    let tuning = Tuning { liveness: 10 * LONG, ..Tuning::default() };
+    let tuning = Tuning { keepalive: 10 * LONG, ..Tuning::default() };
     let one = start_on(one, 1, any_port(), tuning, echo()).await;
     let two = start_on(two, 2, any_port(), tuning, echo()).await;
     introduce(&one, 2, &two);

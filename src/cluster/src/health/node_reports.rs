@@ -1,0 +1,114 @@
+//! What each node tells all others about its resources and the groups that it leads.
+//!
+//! A report travels in the transport's status messages, and only when it has changed. Safety never depends on
+//! it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_base::NodeId;
+use quorate_base::codec::{Decoder, put_value};
+use quorate_common::config::online::Capacity;
+use quorate_group::wire;
+use quorate_node::Node;
+use quorate_node::metadata::META_GROUP;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::admin_requests::{LedGroup, NodeReport};
+use crate::changes::Changes;
+use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, REPORT_INTERVAL};
+use crate::load_stats::GroupLoads;
+
+pub(crate) struct NodeReports {
+    pub(crate) node: Node,
+    pub(crate) loads: Arc<GroupLoads>,
+    /// This node's last published report.
+    pub(crate) published: watch::Sender<Option<NodeReport>>,
+}
+
+impl NodeReports {
+    /// Returns this node's report as of now.
+    pub(crate) fn own(&self) -> NodeReport {
+        let storage = self.node.storage();
+        let metadata = self.node.metadata_store().get();
+        let mut led = Vec::new();
+        for replica in storage.replicas.all().into_iter().filter(|replica| replica.leads()) {
+            let status = replica.status();
+            let Some((term, _)) = status.leadership_seen() else { continue };
+            let view = status.view(false);
+            let health = metadata.as_ref().map(|metadata| metadata.health_of(&view));
+            let lagging = view.replicas.iter().filter(|replica| !replica.caught_up && replica.lag > 0);
+            led.push(LedGroup {
+                group: replica.id(),
+                term,
+                operations: self.loads.in_last_period(replica.id()),
+                bytes: replica.quotas().memory_bytes(),
+                voters: status.voters(),
+                lagging: lagging.map(|replica| replica.node).collect(),
+                lacks_quorum: !status.is_available(),
+                failure_tolerance: health.unwrap_or_default().failure_tolerance,
+            });
+        }
+        NodeReport {
+            is_stopping: storage.is_draining(),
+            disk_shortage: storage.disk.state().shortage,
+            capacity: Capacity::of(&storage.own_config),
+            group_bytes: storage
+                .data_groups()
+                .map(|group| (group.id(), group.quotas().memory_bytes()))
+                .collect(),
+            led,
+        }
+    }
+
+    /// Returns the latest reports of the peers to which this node can send requests.
+    pub(crate) fn of_peers(&self) -> BTreeMap<NodeId, NodeReport> {
+        let storage = self.node.storage();
+        let transport = &storage.transport;
+        let encoded = transport.watch_reports().borrow().clone();
+        let mut reports = BTreeMap::new();
+        for (node, report) in encoded {
+            let is_reachable = transport.reaches(node) && transport.unreachable_for(node) < REPORT_INTERVAL;
+            if is_reachable
+                && storage.is_alive(node)
+                && let Ok(report) = wire::decode(report, Decoder::value)
+            {
+                reports.insert(node, report);
+            }
+        }
+        reports
+    }
+
+    /// Background task that publishes each change of this node's report.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let storage = self.node.storage();
+        let mut changes = Changes::of(storage, self.node.metadata_store());
+        loop {
+            self.monitor_peers();
+            let report = self.own();
+            if self.published.borrow().as_ref() != Some(&report) {
+                storage.transport.publish_report(wire::encode(|out| put_value(out, &report)));
+                self.published.send_replace(Some(report));
+            }
+            if changes.within(REPORT_INTERVAL).await {
+                // Changes come in bursts.
+                sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
+            }
+        }
+    }
+
+    /// Monitors the nodes that this one may have to replace: its fellow voters, and the Sentinel master.
+    fn monitor_peers(&self) {
+        let storage = self.node.storage();
+        let master = self.node.metadata_store().get().and_then(|metadata| metadata.sentinel_master);
+        for replica in storage.replicas.all() {
+            let voters = replica.status().voters();
+            if voters.contains(&storage.id) {
+                for node in voters.into_iter().chain(master.filter(|_| replica.id() == META_GROUP)) {
+                    storage.transport.monitor(node);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Status messages, the periodic traffic between two nodes (`docs/design/transport.md`).
+//!
+//! A status needs no response. It echoes the time of the last one from the other side, with the time since
+//! that arrived, which yields the round trip as in NTP's symmetric mode (RFC 5905). Only [`Lane::Liveness`]
+//! is timed. That lane is never relayed and needs the event loop of neither node, so it measures the network
+//! alone.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use quorate_base::NodeId;
+use quorate_base::codec::{Decoder, put_value};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Lane;
+use super::frame::{FrameError, FrameKind, PeerFrame};
+use super::options::SLOW_STATUS_HEARTBEATS;
+use super::routes::{LinkReport, RouteTable};
+
+/// What a node tells a peer about itself.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Status {
+    sent: Timestamp,
+    /// The last status that arrived on the receiver's own liveness connection, and its age in µs.
+    echo: Option<(Timestamp, u64)>,
+    /// The heartbeat intervals for which the sender may now be silent. It is 0 at the full rate.
+    pub(super) excused: u32,
+    pub(super) flags: StatusFlags,
+    /// The versions of the receiver's links and report that the sender has.
+    acknowledged: Versions,
+    /// The versions of the sender's. Each is included until it is acknowledged.
+    versions: Versions,
+    links: Option<LinkReport>,
+    report: Option<Bytes>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct StatusFlags {
+    /// The sender's process runs, but its event loop does not.
+    pub(super) is_stalled: bool,
+    /// The sender needs a status in every heartbeat interval.
+    pub(super) wants_full_rate: bool,
+    /// The sender needs proof that its calls can get a response.
+    pub(super) wants_pong: bool,
+}
+
+/// A time on the clock of one process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Timestamp {
+    process: u64,
+    uptime_us: u64,
+}
+
+/// Counters that start at the process number, so that those of a restarted node are new.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Versions {
+    links: u64,
+    report: u64,
+}
+
+/// Creates and evaluates the status messages of one node.
+#[derive(Debug)]
+pub(super) struct StatusExchange {
+    /// A random number that distinguishes this process from others with the same node id.
+    pub(super) process: u64,
+    started: Instant,
+    heartbeat: Duration,
+    state: Mutex<ExchangeState>,
+    routes: Mutex<RouteTable>,
+    /// The latest report of each peer.
+    pub(super) reports: watch::Sender<BTreeMap<NodeId, Bytes>>,
+    /// The peers that wait for this node to connect on their behalf.
+    pub(super) reverse_peers: watch::Sender<Vec<NodeId>>,
+    /// A copy that requests read without a lock.
+    longest_round_trip_ms: AtomicU32,
+}
+
+#[derive(Debug, Default)]
+struct ExchangeState {
+    intervals: u32,
+    versions: Versions,
+    links: LinkReport,
+    report: Bytes,
+    peers: BTreeMap<NodeId, PeerExchange>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct PeerExchange {
+    newest: Timestamp,
+    to_echo: Option<(Timestamp, Instant)>,
+    echoed: Timestamp,
+    wants_full_rate: bool,
+    received: Versions,
+    acknowledged: Versions,
+    /// The versions in the last status, if that announced a silence.
+    silent_since: Option<Versions>,
+}
+
+impl StatusExchange {
+    pub(super) fn new(node: NodeId, process: u64, heartbeat: Duration) -> Self {
+        let versions = Versions { links: process, report: process };
+        Self {
+            process,
+            started: Instant::now(),
+            heartbeat,
+            state: Mutex::new(ExchangeState { versions, ..ExchangeState::default() }),
+            routes: Mutex::new(RouteTable::new(node)),
+            reports: watch::Sender::default(),
+            reverse_peers: watch::Sender::default(),
+            longest_round_trip_ms: AtomicU32::new(0),
+        }
+    }
+
+    pub(super) fn routes(&self) -> MutexGuard<'_, RouteTable> {
+        self.routes.lock()
+    }
+
+    pub(super) fn longest_round_trip_ms(&self) -> u32 {
+        self.longest_round_trip_ms.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, peer: NodeId) {
+        self.routes().add(peer);
+        self.state.lock().peers.entry(peer).or_default();
+    }
+
+    pub(super) fn remove(&self, peer: NodeId) {
+        self.state.lock().peers.remove(&peer);
+        self.routes().remove(peer);
+        self.reports.send_if_modified(|reports| reports.remove(&peer).is_some());
+    }
+
+    pub(super) fn publish(&self, report: Bytes) {
+        let mut state = self.state.lock();
+        state.report = report;
+        state.versions.report = state.versions.report.wrapping_add(1);
+    }
+
+    /// Ends one heartbeat interval.
+    pub(super) fn tick(&self) {
+        let mut state = self.state.lock();
+        let mut routes = self.routes();
+        routes.tick();
+        state.intervals = state.intervals.wrapping_add(1);
+        if routes.has_changed_since(&state.links) {
+            state.links = routes.own_report();
+            state.versions.links = state.versions.links.wrapping_add(1);
+        }
+        self.longest_round_trip_ms.store(routes.longest_round_trip_ms(), Ordering::Relaxed);
+        let waiting = routes.reverse_peers();
+        if *self.reverse_peers.borrow() != waiting {
+            self.reverse_peers.send_replace(waiting);
+        }
+    }
+
+    /// Returns the status for a peer, if one is due in this interval.
+    pub(super) fn next_for(&self, node: NodeId, flags: StatusFlags) -> Option<PeerFrame> {
+        let state = &mut *self.state.lock();
+        let peer = state.peers.get_mut(&node)?;
+        let is_slow = !flags.wants_full_rate && !peer.wants_full_rate;
+        let has_news = peer.silent_since != Some(state.versions);
+        if is_slow && !has_news && !state.intervals.is_multiple_of(SLOW_STATUS_HEARTBEATS) {
+            return None;
+        }
+        peer.silent_since = is_slow.then_some(state.versions);
+        Some(self.encode(state, &state.peers[&node], flags))
+    }
+
+    /// Returns the response to a member of the cluster whose address this node has not learned yet.
+    pub(super) fn respond_to(&self, status: &Status) -> PeerFrame {
+        let peer = PeerExchange {
+            to_echo: Some((status.sent, Instant::now())),
+            acknowledged: status.acknowledged,
+            ..PeerExchange::default()
+        };
+        let flags = StatusFlags { wants_full_rate: true, ..StatusFlags::default() };
+        self.encode(&self.state.lock(), &peer, flags)
+    }
+
+    fn encode(&self, own: &ExchangeState, peer: &PeerExchange, flags: StatusFlags) -> PeerFrame {
+        let status = Status {
+            sent: Timestamp { process: self.process, uptime_us: self.started.elapsed().as_micros() as u64 },
+            echo: peer.to_echo.map(|(sent, arrived)| (sent, arrived.elapsed().as_micros() as u64)),
+            excused: if peer.silent_since.is_some() { SLOW_STATUS_HEARTBEATS } else { 0 },
+            flags,
+            acknowledged: peer.received,
+            versions: own.versions,
+            links: (peer.acknowledged.links != own.versions.links).then(|| own.links.clone()),
+            report: (peer.acknowledged.report != own.versions.report).then(|| own.report.clone()),
+        };
+        let mut body = Vec::new();
+        put_value(&mut body, &status);
+        PeerFrame::control(FrameKind::Status, body.into())
+    }
+
+    /// Evaluates a status. `is_accepted` says that the peer has opened the connection on which it arrived.
+    pub(super) fn receive(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        is_accepted: bool,
+        body: Bytes,
+    ) -> Result<Status, FrameError> {
+        let mut status: Status = Decoder::new(body).value().map_err(|_| FrameError::BadStatus)?;
+        let mut state = self.state.lock();
+        let Some(peer) = state.peers.get_mut(&node) else { return Ok(status) };
+        let mut routes = self.routes();
+        if lane == Lane::Liveness {
+            if is_accepted {
+                peer.to_echo = Some((status.sent, Instant::now()));
+            }
+            if let Some(round_trip) = self.measure(peer, &status) {
+                routes.record_round_trip(node, round_trip);
+            }
+        }
+        // The copy on a slow direct link arrives after later statuses have come through a relay.
+        if status.sent.process == peer.newest.process && status.sent.uptime_us < peer.newest.uptime_us {
+            return Ok(status);
+        }
+        peer.newest = status.sent;
+        peer.wants_full_rate = status.flags.wants_full_rate;
+        peer.acknowledged = status.acknowledged;
+        if status.links.is_some() {
+            peer.received.links = status.versions.links;
+        }
+        routes.record_status(node, status.excused, status.links.take());
+        if let Some(report) = status.report.take().filter(|_| peer.received.report != status.versions.report)
+        {
+            peer.received.report = status.versions.report;
+            self.reports.send_modify(|reports| drop(reports.insert(node, report)));
+        }
+        Ok(status)
+    }
+
+    /// Returns the round trip, unless the peer has received nothing new.
+    fn measure(&self, peer: &mut PeerExchange, status: &Status) -> Option<Duration> {
+        let (sent, held_us) = status.echo.filter(|(sent, _)| sent.process == self.process)?;
+        let held = Duration::from_micros(held_us);
+        // At the slow rate, two statuses may cross, and one is then echoed twice.
+        let may_repeat = status.excused > 0 && held < self.heartbeat * (SLOW_STATUS_HEARTBEATS + 2);
+        let is_new = std::mem::replace(&mut peer.echoed, sent) != sent;
+        (is_new || may_repeat)
+            .then(|| self.started.elapsed().saturating_sub(Duration::from_micros(sent.uptime_us) + held))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEARTBEAT: Duration = Duration::from_millis(100);
+
+    /// Returns a node whose only peer is node 1.
+    fn node(process: u64) -> StatusExchange {
+        let exchange = StatusExchange::new(2, process, HEARTBEAT);
+        exchange.add(1);
+        exchange
+    }
+
+    fn next(from: &StatusExchange, wants_full_rate: bool) -> Option<Bytes> {
+        from.tick();
+        Some(from.next_for(1, StatusFlags { wants_full_rate, ..StatusFlags::default() })?.body)
+    }
+
+    fn deliver(to: &StatusExchange, body: Option<Bytes>) {
+        to.receive(1, Lane::Liveness, true, body.unwrap()).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn round_trip_excludes_the_time_for_which_the_peer_was_silent() {
+        let (one, two) = (node(100), node(200));
+        for (from, to) in [(&one, &two), (&two, &one)] {
+            let status = next(from, true);
+            tokio::time::advance(Duration::from_millis(20)).await;
+            deliver(to, status);
+            tokio::time::advance(Duration::from_millis(70)).await;
+        }
+        one.tick();
+        assert_eq!(one.longest_round_trip_ms(), 40);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn either_end_can_demand_the_full_rate() {
+        let (one, two) = (node(100), node(200));
+        let count = |wants_full_rate| (0..30).filter_map(|_| next(&one, wants_full_rate)).count();
+        assert_eq!([count(true), count(false), count(false)], [30, 4, 3]);
+        deliver(&one, next(&two, true));
+        assert_eq!(count(false), 30);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn report_is_repeated_until_the_current_process_of_the_peer_has_it() {
+        let one = node(100);
+        let report = Bytes::from(vec![7; 1000]);
+        one.publish(report.clone());
+        for two in [node(200), node(300)] {
+            deliver(&one, next(&two, true));
+            let _lost = next(&one, true);
+            deliver(&two, next(&one, true));
+            assert_eq!(two.reports.borrow()[&1], report);
+            deliver(&one, next(&two, true));
+            assert!(next(&one, true).unwrap().len() < 200);
+        }
+    }
+}
