@@ -58,8 +58,11 @@ pub const MISMATCH_SLOTS_MAX: usize = 32;
 /// The number of events that a node keeps.
 pub const EVENTS_KEPT_MAX: usize = 500;
 
-/// How often a node looks for events, in addition to whenever the cluster metadata changes.
+/// How often a node looks for events while a replica lags or is being repaired.
 pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a node looks for events and new verdicts although no change has been announced.
+pub const EVENTS_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the record of a running operation is refreshed.
 pub const OPERATION_HEARTBEAT: Duration = Duration::from_secs(10);

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, NodeReport, leader_of};
+use crate::changes::Changes;
 use crate::health::availability::Availability;
 use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::load_stats::GroupLoads;
@@ -111,11 +112,14 @@ impl Rebalancer {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = REBALANCE_INTERVAL;
         let mut balanced = None;
+        let mut changes = Changes::of(&self.storage, &self.metadata);
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
             let is_meta_leader = self.storage.leads(META_GROUP);
             let Some(metadata) = self.metadata.get().filter(|_| is_meta_leader) else {
                 self.uptimes.lock().clear();
+                changes.next().await;
+                pause = Duration::ZERO;
                 continue;
             };
             self.update_uptimes(&metadata);

@@ -217,8 +217,11 @@ impl ControlPlane {
         self.spawn("node report", self.reports.clone().run());
         self.spawn("node monitor", self.monitor.clone().watch_local());
         self.spawn("metrics history", self.history.clone().run());
-        self.spawn("events", self.events.clone().run());
-        self.spawn("health events", self.events.clone().report_verdicts(self.status.clone()));
+        self.spawn("events", self.events.clone().run(self.reports.clone()));
+        self.spawn(
+            "health events",
+            self.events.clone().report_verdicts(self.status.clone(), self.reports.clone()),
+        );
         self.spawn("first readiness", self.status.clone().await_serving());
         self.spawn("consistency checks", self.consistency.clone().run());
         self.spawn("memory limits", self.quotas.clone().enforce());

@@ -48,8 +48,8 @@ pub const BROADCAST_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub const KEY_EVENTS_RETAINED_BYTES_MAX: usize = 1 << 20;
 /// How long a follower keeps those events.
 pub const KEY_EVENTS_RETAINED_MAX: Duration = Duration::from_secs(5);
-/// How often a node that has such events checks whether it has become the leader.
-pub const KEY_EVENTS_LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a follower drops its old keyspace events, if no new ones arrive.
+pub const KEY_EVENTS_TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of keyspace events in one broadcast.
 pub const KEY_EVENTS_BATCH_MAX: usize = 1024;
 /// A broadcast of keyspace events ends at this many bytes of events.
@@ -215,6 +215,8 @@ pub const REPAIR_STALLED_MAX: Duration = Duration::from_secs(3600);
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 /// How often a node checks its disk: whether the log still works, and how much space is free.
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Replaces [`DISK_CHECK_INTERVAL`] while the disk has space and the log does not grow.
+pub const DISK_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of measurements of the volume of which the largest counts. One that overlaps a purge misses
 /// files.
 pub const VOLUME_SAMPLES: usize = 3;
@@ -267,6 +269,9 @@ pub const USERS_BYTES_MAX: usize = 1 << 20;
 /// How often a node confirms with the meta group that its user registry is current. While the meta group is
 /// available, a deleted user is accepted for at most this long.
 pub const USERS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces [`USERS_CONFIRM_INTERVAL`] until the cluster has its first user. That arrives through the local
+/// replica, unless the replica is stuck, and is accepted at once only after a recent confirmation.
+pub const NO_USERS_CONFIRM_INTERVAL: Duration = Duration::from_secs(20);
 /// Delay before a node without a user registry requests it again.
 pub const USERS_RETRY: Duration = Duration::from_millis(100);
 /// How long the tombstone of a key deleted by a mirrored cluster is retained.

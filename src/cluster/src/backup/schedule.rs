@@ -17,17 +17,19 @@ use super::Backups;
 use crate::backup_repository::{
     BackupResult, BackupStorage, BackupStorageError, SavedBackup, check_schedule, expired, save,
 };
+use crate::changes::Changes;
 use crate::limits::{BACKUP_CHECK_INTERVAL, BACKUP_ERROR_CHARS_MAX};
 
 impl Backups {
     pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
         let mut pause = BACKUP_CHECK_INTERVAL;
+        let mut changes = Changes::of(&self.storage, &self.metadata);
         loop {
             sleep(std::mem::replace(&mut pause, BACKUP_CHECK_INTERVAL)).await;
-            if !self.storage.leads(META_GROUP) || self.storage.is_draining() {
-                continue;
-            }
-            let Some(schedule) = self.metadata.get().and_then(|metadata| metadata.backups.clone()) else {
+            let is_in_charge = self.storage.leads(META_GROUP) && !self.storage.is_draining();
+            let metadata = self.metadata.get().filter(|_| is_in_charge);
+            let Some(schedule) = metadata.and_then(|metadata| metadata.backups.clone()) else {
+                changes.next().await;
                 continue;
             };
             if !schedule.is_due(wall_ms()) {

@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::changes::Changes;
 use crate::limits::{
     MISMATCH_SLOTS_MAX, VERIFY_APPLY_TIMEOUT, VERIFY_DUE_INTERVAL, VERIFY_POLL, VERIFY_RETRY_MAX,
 };
@@ -78,10 +79,12 @@ impl ConsistencyChecks {
     pub(crate) async fn run(self: Arc<Self>) {
         let storage = self.node.storage();
         let started_ms = wall_ms();
+        let mut changes = Changes::of(storage, self.node.metadata_store());
         loop {
             sleep(VERIFY_DUE_INTERVAL).await;
             let Some(metadata) = self.node.metadata_store().get().filter(|_| storage.leads(META_GROUP))
             else {
+                changes.next().await;
                 continue;
             };
             let interval_ms = storage.config().verify_interval;

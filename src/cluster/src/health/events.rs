@@ -1,10 +1,10 @@
 //! The recent events of the cluster: elections, membership, health, repairs and settings. Each node logs
 //! them.
 //!
-//! A node periodically lists the facts that it knows, such as "node 2 is unreachable". A fact that begins or
-//! ends is an event. Many nodes know the same fact, so each has one reporter, which sends the event to all.
-//! Events are kept in memory, and a starting node copies them from its peers. They are therefore recorded
-//! even without a quorum, and lost when all nodes stop.
+//! After each change, a node lists the facts that it knows, such as "node 2 is unreachable". A fact that
+//! begins or ends is an event. Many nodes know the same fact, so each has one reporter, which sends the event
+//! to all. Events are kept in memory, and a starting node copies them from its peers. They are therefore
+//! recorded even without a quorum, and lost when all nodes stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,8 +27,9 @@ use tokio::time::sleep;
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::changes::Changes;
+use crate::health::node_reports::NodeReports;
 use crate::health::status::Status;
-use crate::limits::{EVENTS_INTERVAL, EVENTS_KEPT_MAX, VERDICT_INTERVAL, VIEW_TIMEOUT};
+use crate::limits::{EVENTS_IDLE_INTERVAL, EVENTS_INTERVAL, EVENTS_KEPT_MAX, VERDICT_INTERVAL, VIEW_TIMEOUT};
 
 /// The node that reports the beginning and the end of a fact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,11 +109,18 @@ impl Events {
         self.storage.peers().into_keys().filter(|&node| self.storage.is_alive(node)).collect()
     }
 
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, reports: Arc<NodeReports>) {
+        let mut own = reports.published.subscribe();
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut before: Option<Facts> = None;
         loop {
-            changes.within(EVENTS_INTERVAL).await;
+            // No event announces the progress of a transfer or a repair.
+            let has_lagging = own.borrow().iter().flat_map(|own| &own.led).any(|led| !led.lagging.is_empty());
+            let is_settled = before.is_some() && !has_lagging && self.storage.replicas.repairs().is_empty();
+            tokio::select! {
+                _ = changes.within(if is_settled { EVENTS_IDLE_INTERVAL } else { EVENTS_INTERVAL }) => {}
+                _ = own.changed() => {}
+            }
             let Some(metadata) = self.metadata.get() else { continue };
             let mut now = self.facts(&metadata);
             let is_first = before.is_none();
@@ -127,10 +135,14 @@ impl Events {
 
     /// Background task that reports each change of a health verdict, while this is the running node with the
     /// lowest id.
-    pub(crate) async fn report_verdicts(self: Arc<Self>, status: Arc<Status>) {
+    pub(crate) async fn report_verdicts(self: Arc<Self>, status: Arc<Status>, reports: Arc<NodeReports>) {
+        let mut changes = Changes::of(&self.storage, &self.metadata);
+        let mut own = reports.published.subscribe();
+        let mut others = self.storage.transport.watch_reports();
         loop {
             sleep(VERDICT_INTERVAL).await;
             if self.running_peers().iter().any(|&peer| peer < self.storage.id) {
+                changes.next().await;
                 continue;
             }
             let Ok(ClusterView { groups, health, .. }) = status.cluster().await else { continue };
@@ -141,6 +153,13 @@ impl Events {
             }
             events.extend(self.new_verdict("The cluster is ", health.state, &health.reasons.join("; ")));
             self.publish(events).await;
+            if health.state == HealthState::Available {
+                tokio::select! {
+                    _ = changes.within(EVENTS_IDLE_INTERVAL) => {}
+                    _ = own.changed() => {}
+                    _ = others.changed() => {}
+                }
+            }
         }
     }
 

@@ -24,6 +24,7 @@ use quorate_util::random;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AddressReport, AdminRequest, JsonResponse};
+use crate::changes::Changes;
 use crate::limits::{
     ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
 };
@@ -60,10 +61,12 @@ impl AddressDiscovery {
     /// Background task that runs address discovery while any node is unreachable.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = ADDRESS_DISCOVERY_INTERVAL;
+        let mut changes = Changes::of(&self.storage, &self.metadata);
         loop {
             tokio::time::sleep(pause).await;
             if self.storage.unreachable_peers().is_empty() {
                 pause = ADDRESS_DISCOVERY_INTERVAL;
+                changes.next().await;
             } else {
                 self.query_addresses().await;
                 pause = (pause * 5 / 4).min(ADDRESS_DISCOVERY_INTERVAL_MAX);

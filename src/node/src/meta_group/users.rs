@@ -28,7 +28,9 @@ use quorate_util::{clock, random};
 use tokio::time::sleep;
 
 use crate::errors::{conflict, invalid_value, nothing_written};
-use crate::limits::{META_CONFLICTS_MAX, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY};
+use crate::limits::{
+    META_CONFLICTS_MAX, NO_USERS_CONFIRM_INTERVAL, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY,
+};
 use crate::meta_group::store::{MetadataStore, parse, to_json, users_key};
 
 /// An empty file in the data directory, which says that the user `default` has been changed. After a restart
@@ -155,7 +157,9 @@ impl Users {
             if let Err(error) = self.confirm().await {
                 tracing::debug!(%error, "failed to read the user registry");
             }
-            let _ = tokio::time::timeout(USERS_CONFIRM_INTERVAL, registry.changed()).await;
+            let has_users = self.config.auth || self.authenticator.version() > 0;
+            let interval = if has_users { USERS_CONFIRM_INTERVAL } else { NO_USERS_CONFIRM_INTERVAL };
+            let _ = tokio::time::timeout(interval, registry.changed()).await;
         }
     }
 

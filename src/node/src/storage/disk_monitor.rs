@@ -31,7 +31,10 @@ use tokio::time::{Instant, sleep};
 use super::disk_usage::{DataSizes, used_bytes};
 use super::identity::IdentityFile;
 use crate::Storage;
-use crate::limits::{DISK_ADMISSION_POLL, DISK_CHECK_INTERVAL, DISK_FULL_TRANSFERS_MAX, VOLUME_SAMPLES};
+use crate::limits::{
+    DISK_ADMISSION_POLL, DISK_CHECK_INTERVAL, DISK_FULL_TRANSFERS_MAX, DISK_IDLE_CHECK_INTERVAL,
+    VOLUME_SAMPLES,
+};
 use crate::rpc::Declined;
 
 /// Returns the bytes available to an unprivileged process on a directory's file system.
@@ -301,6 +304,7 @@ impl Storage {
     pub async fn watch_disk(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let mut checks_without_dir = 0;
+        let mut written_before = 0;
         loop {
             self.poll_disk();
             let log_failure =
@@ -318,9 +322,15 @@ impl Storage {
                 self.fail(format!("snapshots cannot be written any more: {error}"));
                 return;
             }
+            let written = deps.log.stats().written_bytes;
+            let is_idle = written == written_before
+                && checks_without_dir == 0
+                && !self.is_disk_full()
+                && !deps.log.is_at_space_limit();
+            written_before = written;
             tokio::select! {
                 () = self.check_disk.notified() => {}
-                () = sleep(DISK_CHECK_INTERVAL) => {}
+                () = sleep(if is_idle { DISK_IDLE_CHECK_INTERVAL } else { DISK_CHECK_INTERVAL }) => {}
             }
         }
     }

@@ -13,11 +13,11 @@ use quorate_base::GroupId;
 use quorate_group::{EntryEvents, KeyEventFeed};
 use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::limits::{
-    KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_LEADER_CHECK_INTERVAL, KEY_EVENTS_PAUSE,
-    KEY_EVENTS_PAUSE_MAX, KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX,
+    KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX,
+    KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX, KEY_EVENTS_TRIM_INTERVAL,
 };
 use crate::metadata::ClusterMetadata;
 use crate::requests::Requests;
@@ -41,11 +41,13 @@ struct GroupEvents {
 /// Publishes the events of the groups that this node leads. Never returns.
 pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<RespBridge>) {
     let feed = &requests.router.storage.replicas.deps().key_events;
+    let mut roles = requests.router.storage.replicas.deps().roles.subscribe();
     let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
     loop {
-        let taken = match groups.is_empty() {
-            true => feed.take().await,
-            false => timeout(KEY_EVENTS_LEADER_CHECK_INTERVAL, feed.take()).await.unwrap_or_default(),
+        let taken = tokio::select! {
+            taken = feed.take() => taken,
+            Ok(()) = roles.changed() => Vec::new(),
+            () = sleep(KEY_EVENTS_TRIM_INTERVAL), if groups.values().any(|events| !events.entries.is_empty()) => Vec::new(),
         };
         let subscribers = resp_bridge.redis();
         let (Some(metadata), Some(subscribers)) = (requests.router.metadata(), subscribers) else { continue };

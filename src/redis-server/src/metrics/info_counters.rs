@@ -84,7 +84,11 @@ impl RespMetrics {
         if sample.is_some_and(|last| at.duration_since(last.at) < RESP_RATE_INTERVAL / 2) {
             return;
         }
-        let commands: u64 = (0..=command_table::rows()).map(|row| self.command_stats(row).calls).sum();
+        let commands = if self.has_new_calls.swap(false, Relaxed) {
+            (0..=command_table::rows()).map(|row| self.command_stats(row).calls).sum()
+        } else {
+            sample.map_or(0, |last| last.counts[0])
+        };
         let counts = [commands, self.bytes_in.total(), self.bytes_out.total()];
         let per_second = sample.map_or([0; 3], |last| {
             let seconds = at.duration_since(last.at).as_secs_f64();

@@ -7,6 +7,7 @@ pub(crate) mod info_counters;
 pub(crate) mod latency_spikes;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(crate) struct RespMetrics {
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
     reset: Mutex<Totals>,
     rate_sample: Mutex<Option<RateSample>>,
+    /// Whether a call was recorded after the last sample.
+    has_new_calls: AtomicBool,
     pub(crate) open: AtomicU64,
     pub(crate) accepted: AtomicU64,
     /// The number of connections rejected by the connection limit.
@@ -76,6 +79,10 @@ impl RespMetrics {
         let bucket = (u64::BITS - elapsed_us.saturating_sub(1).leading_zeros()) as usize;
         row.latencies[bucket.min(LATENCY_BUCKETS - 1)].fetch_add(1, Relaxed);
         row.total_us.fetch_add(elapsed_us, Relaxed);
+        // A store for each call would make the threads contend for the cache line.
+        if !self.has_new_calls.load(Relaxed) {
+            self.has_new_calls.store(true, Relaxed);
+        }
         if self.count_if_error(reply) {
             row.failed.fetch_add(1, Relaxed);
         }
