@@ -14,6 +14,8 @@ mod forward_batching;
 mod frozen_views;
 mod harness;
 mod idempotency;
+#[cfg(feature = "simulation")]
+mod idle;
 mod keyspace;
 mod large_commands;
 mod lease_after_reopen;

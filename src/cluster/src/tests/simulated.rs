@@ -216,12 +216,12 @@ impl Cluster {
         self.at(at, |node| async move { write(&node, set("key", value)).await })
     }
 
-    fn read(&mut self, at: usize) -> Option<Bytes> {
+    pub(super) fn read(&mut self, at: usize) -> Option<Bytes> {
         self.at(at, |node| async move { read(&node, "key", Consistency::Linearizable).await }).unwrap()
     }
 
     /// Returns the index of the first data group's leader.
-    fn leader(&self) -> usize {
+    pub(super) fn leader(&self) -> usize {
         let leads =
             |node: &Simulated| node.node.probe(1, false).is_some_and(|probe| probe.role == Role::Leader);
         self.nodes.iter().position(leads).unwrap()
