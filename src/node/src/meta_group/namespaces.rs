@@ -66,7 +66,10 @@ impl Namespaces {
     }
 
     /// Returns the local copy of the metadata, once it has every change that a read has found in a group.
-    async fn catch_up_with_groups(&self, deadline: Instant) -> Result<Arc<ClusterMetadata>> {
+    ///
+    /// # Errors
+    /// If no peer provides those changes by the deadline.
+    pub async fn catch_up_with_groups(&self, deadline: Instant) -> Result<Arc<ClusterMetadata>> {
         let router = &self.requests.router;
         let caught_up = router.await_namespace_epoch(router.metadata.reported_epoch(), deadline).await;
         caught_up.and_then(|()| router.require_metadata()).map_err(Error::without_outcome)

@@ -282,9 +282,14 @@ async fn keys(call: &Call<'_>) -> InfoLines {
     };
     let is_visible = |number: NamespaceId| {
         let may_read = call.session.client.is_allowed(|caller| caller.may_read_all(number, b""));
-        number < call.context.databases && (may_read || may_see_metrics(call))
+        number < call.node.namespaces().databases() && (may_read || may_see_metrics(call))
     };
-    match call.node.count(scope, Instant::now() + VIEW_TIMEOUT).await {
+    let deadline = Instant::now() + VIEW_TIMEOUT;
+    let counted = async {
+        let counts = call.node.count(scope, deadline).await?;
+        call.node.namespaces().catch_up_with_groups(deadline).await.map(|_| counts)
+    };
+    match counted.await {
         Ok(counts) => counts.into_iter().filter(|(number, _)| is_visible(*number)).map(line).collect(),
         Err(error) => vec![format!("# Unavailable: {}", error.detail)],
     }
