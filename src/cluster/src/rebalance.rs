@@ -28,6 +28,7 @@ use crate::admin::AdminClient;
 use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, NodeReport, leader_of};
 use crate::changes::Changes;
 use crate::health::availability::Availability;
+use crate::health::status::RESUME_REMEDY;
 use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
 use crate::load_stats::GroupLoads;
 use crate::membership::{Membership, is_transient, unknown_node};
@@ -39,8 +40,6 @@ use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, Placed
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
 const MORE_NODES: &str = "the cluster has more nodes than replicas, so it gets one group for each node";
 const PAUSE_REMEDY: &str = r#"send {"paused":true} to PUT /v1/cluster/rebalance (`quorate rebalance pause`)"#;
-pub(crate) const RESUME_REMEDY: &str =
-    r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
 const CANCELLED_SLOTS: &str = "they stay until rebalancing is resumed, because a move was cancelled";
 
 /// Records that the cluster was balanced. While nothing changes, nodes are polled less often, so an idle

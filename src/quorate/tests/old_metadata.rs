@@ -215,7 +215,7 @@ async fn watch_resets_when_its_name_gets_another_namespace() {
 async fn info_lists_a_database_that_the_node_has_missed() {
     let cluster = start().await;
     cluster.client(1).put("/v1/namespaces/orders", "{}").await.json(200);
-    fill(&cluster.client(1), "orders").await;
+    fill(cluster.client(1), "orders").await;
     let info = eventually("INFO counts the keys within its short timeout", async || {
         Some(Redis::connect(cluster.servers[0].resp).await.call("INFO keyspace").await)
             .filter(|info| !info.contains("Unavailable"))

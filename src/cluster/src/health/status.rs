@@ -30,7 +30,9 @@ use crate::health::availability::Availability;
 use crate::health::health_metrics;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
 use crate::membership::{change_error, unknown_node};
-use crate::rebalance::RESUME_REMEDY;
+
+pub(crate) const RESUME_REMEDY: &str =
+    r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {

@@ -49,12 +49,12 @@ fn expiring(name: &str, ttl_ms: u64) -> Command {
 
 /// Returns the index of the leader of the key that [`Cluster::write`] writes, and of a node that shares no
 /// group with it.
-fn leader_and_stranger(cluster: &Cluster) -> (usize, usize) {
+fn leader_and_remote(cluster: &Cluster) -> (usize, usize) {
     let group = cluster.nodes[0].node.group_of(&key("key")).unwrap();
     let leader = cluster.nodes.iter().position(|node| node.node.storage().leads(group)).unwrap();
     let replicas = cluster.nodes[leader].node.storage().replicas.all();
-    let is_stranger = |id: NodeId| replicas.iter().all(|replica| !replica.status().voters().contains(&id));
-    (leader, cluster.nodes.iter().position(|node| is_stranger(node.node.storage().id)).unwrap())
+    let is_remote = |id: NodeId| replicas.iter().all(|replica| !replica.status().voters().contains(&id));
+    (leader, cluster.nodes.iter().position(|node| is_remote(node.node.storage().id)).unwrap())
 }
 
 #[test]
@@ -67,9 +67,9 @@ fn three_idle_nodes_send_at_most_250_frames_a_second() {
 fn eighteen_idle_nodes_send_at_most_5000_frames_a_second_and_notice_a_pause() {
     let mut cluster = Cluster::start_with(1, 18, group_for_each_node);
     assert!(frames_per_second(&mut cluster) <= 5000);
-    let (leader, stranger) = leader_and_stranger(&cluster);
+    let (leader, remote) = leader_and_remote(&cluster);
     let paused = cluster.nodes.remove(leader);
-    let waited = cluster.at(stranger - usize::from(stranger > leader), |node| async move {
+    let waited = cluster.at(remote - usize::from(remote > leader), |node| async move {
         let started = Instant::now();
         write(&node, set("key", "value")).await.unwrap();
         started.elapsed()
@@ -87,10 +87,10 @@ fn node_of_48_sends_at_most_twice_as_much_as_a_node_of_12() {
     let mut cluster = Cluster::start_with(1, 48, group_for_each_node);
     let of_48 = frames_per_second(&mut cluster) / 48;
     assert!(of_48 <= 2 * of_12, "{of_48} and {of_12}");
-    let (leader, stranger) = leader_and_stranger(&cluster);
-    cluster.write(stranger, "before").unwrap();
+    let (leader, remote) = leader_and_remote(&cluster);
+    cluster.write(remote, "before").unwrap();
     cluster.nodes.remove(leader).crash(&mut TestRng(1));
-    assert_eq!(cluster.read(stranger - usize::from(stranger > leader)).unwrap(), "before");
+    assert_eq!(cluster.read(remote - usize::from(remote > leader)).unwrap(), "before");
     for at in 0..cluster.nodes.len() {
         cluster.write(at, "after").unwrap();
     }

@@ -75,7 +75,7 @@ impl FailureDetector {
     }
 
     /// Records a status. Stall notices count only for [`STALL_MAX`] after the last contact, or an event loop
-    /// could stay stuck for ever.
+    /// could stay stuck forever.
     pub(super) fn record_status(&self, context: &TransportContext, is_stalled: bool, excused: u32) {
         let mut silence = self.silence.lock();
         silence.has_status |= !is_stalled;
