@@ -48,7 +48,12 @@ pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this many heartbeat intervals without an echo, a direct link counts as broken.
 pub(super) const PROBES_MISSED_MAX: u32 = 3;
 /// Another route must be far better for this many intervals before it is used.
-pub(super) const REROUTE_AFTER: u32 = 4;
+pub(super) const REROUTE_AFTER: u32 = 3;
+/// Returns for how long an echo proves that a link works, in addition to its round trip. The proofs for both
+/// hops of a relay must expire before a peer that has stopped would be rerouted.
+pub(super) fn echo_age_max(heartbeat: Duration) -> Duration {
+    heartbeat * (PROBES_MISSED_MAX + REROUTE_AFTER - 1) / 2
+}
 /// A direct link must work for this many intervals before it is used again.
 pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
 /// A peer's report is dropped after this many intervals, before a node would reroute because of a silent

@@ -4,7 +4,9 @@
 //! Each node probes its direct link to every peer with status messages, which carry its view of its links.
 //! From these reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al.,
 //! "Toward a Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted
-//! in heartbeats, so a process pause of any length counts as one. Routes affect only availability.
+//! in heartbeats, so a process pause of any length counts as one, and breaks no link. Only the evidence that
+//! a link works ages by the clock, so a node that has been paused vouches for none. Routes affect only
+//! availability.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -39,7 +41,8 @@ pub struct PeerLink {
     pub direct_ms: Option<u32>,
     /// The round trip over `route`, in ms. `None` if no route works.
     pub round_trip_ms: Option<u32>,
-    /// Whether the peer sends statuses at the full rate. Otherwise the link may have been broken for a while.
+    /// Whether the direct link is probed at the full rate, and has worked a moment ago. Otherwise it may have
+    /// been broken for a while, and is no hop for a new route.
     pub is_monitored: bool,
 }
 
@@ -72,6 +75,8 @@ struct PeerPath {
     silent_for: u32,
     /// The further intervals for which the peer has announced silence. They do not count.
     excused: u32,
+    /// Whether the peer's last status announced no silence.
+    has_full_rate: bool,
     /// The further intervals for which the route in use counts as working, because it has delivered a
     /// response.
     delivers_for: u32,
@@ -126,7 +131,7 @@ impl RouteTable {
     pub(super) fn record_status(&mut self, peer: NodeId, excused: u32, report: Option<LinkReport>) {
         let Some(path) = self.peers.get_mut(&peer) else { return };
         path.excused = excused;
-        path.link.is_monitored = excused == 0;
+        path.has_full_rate = excused == 0;
         path.report_age = 0;
         if let Some(report) = report {
             path.impaired = report.iter().filter(|(_, link)| link.is_impaired()).map(|(&to, _)| to).collect();
@@ -173,12 +178,16 @@ impl RouteTable {
             })
     }
 
-    /// Ends one heartbeat interval, and chooses the routes for the next.
-    pub(super) fn tick(&mut self) {
+    /// Ends one heartbeat interval, and chooses the routes for the next. `has_recent_echo` says whether a
+    /// peer's last echo is recent by the clock, for a link with the given round trip.
+    pub(super) fn tick(&mut self, has_recent_echo: impl Fn(NodeId, Duration) -> bool) {
         self.doubtful.clear();
         self.sought.clear();
         for (&peer, path) in &mut self.peers {
             path.link.direct_ms = median(&path.samples).filter(|_| path.silent_for < PROBES_MISSED_MAX);
+            // Pauses of either node inflate most samples, but not the smallest.
+            let round_trip = Duration::from_millis(path.samples.iter().min().map_or(0, |&ms| ms.into()));
+            path.link.is_monitored = path.has_full_rate && has_recent_echo(peer, round_trip);
             path.delivers_for = path.delivers_for.saturating_sub(1);
             if path.excused > 0 {
                 path.excused -= 1;
@@ -397,7 +406,7 @@ mod tests {
                             table.record_status(peer, 0, Some(report.clone()));
                         }
                     }
-                    table.tick();
+                    table.tick(|_, _| true);
                 }
             }
         }

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::Lane;
 use super::frame::{FrameError, FrameKind, PeerFrame};
-use super::options::SLOW_STATUS_HEARTBEATS;
+use super::options::{SLOW_STATUS_HEARTBEATS, echo_age_max};
 use super::routes::{LinkReport, RouteTable};
 
 /// What a node tells a peer about itself.
@@ -94,6 +94,8 @@ struct PeerExchange {
     newest: Timestamp,
     to_echo: Option<(Timestamp, Instant)>,
     echoed: Timestamp,
+    /// The earliest time at which the peer can have sent its last echo.
+    echo_sent_at: Option<Instant>,
     wants_full_rate: bool,
     received: Versions,
     acknowledged: Versions,
@@ -145,7 +147,10 @@ impl StatusExchange {
     pub(super) fn tick(&self) {
         let mut state = self.state.lock();
         let mut routes = self.routes();
-        routes.tick();
+        routes.tick(|peer, round_trip| {
+            let sent_at = state.peers.get(&peer).and_then(|peer| peer.echo_sent_at);
+            sent_at.is_some_and(|sent_at| sent_at.elapsed() < echo_age_max(self.heartbeat) + round_trip)
+        });
         state.intervals = state.intervals.wrapping_add(1);
         if routes.has_changed_since(&state.links) {
             state.links = routes.own_report();
@@ -215,6 +220,8 @@ impl StatusExchange {
                 peer.to_echo = Some((status.sent, Instant::now()));
             }
             if let Some(round_trip) = self.measure(peer, &status) {
+                // The status may have waited in the socket while this process was paused.
+                peer.echo_sent_at = Instant::now().checked_sub(round_trip);
                 routes.record_round_trip(node, round_trip);
             }
         }
@@ -251,6 +258,9 @@ impl StatusExchange {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::simulation::TestRng;
+
+    use super::super::routes::Route;
     use super::*;
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
@@ -305,6 +315,70 @@ mod tests {
             assert_eq!(two.reports.borrow()[&1], report);
             deliver(&one, next(&two, true));
             assert!(next(&one, true).unwrap().len() < 200);
+        }
+    }
+
+    /// A node that can be paused. Statuses wait in its inbox meanwhile, as they do in a socket.
+    struct Process {
+        exchange: StatusExchange,
+        inbox: Vec<(NodeId, Bytes)>,
+        next_heartbeat: Instant,
+        paused_until: Instant,
+        next_pause: Instant,
+    }
+
+    impl Process {
+        fn new(node: NodeId, nodes: NodeId) -> Self {
+            let exchange = StatusExchange::new(node, node << 32, HEARTBEAT);
+            for peer in (1..=nodes).filter(|&peer| peer != node) {
+                exchange.add(peer);
+            }
+            let now = Instant::now();
+            let next_heartbeat = now + HEARTBEAT * node as u32 / nodes as u32;
+            let next_pause = now + 10 * HEARTBEAT;
+            Self { exchange, inbox: Vec::new(), next_heartbeat, paused_until: now, next_pause }
+        }
+
+        /// Returns the statuses that the node sends now, each with its receiver.
+        fn step(&mut self) -> Vec<(NodeId, Bytes)> {
+            let now = Instant::now();
+            if now < self.paused_until {
+                return Vec::new();
+            }
+            for (from, body) in self.inbox.drain(..) {
+                self.exchange.receive(from, Lane::Liveness, true, body).unwrap();
+            }
+            if now < self.next_heartbeat {
+                return Vec::new();
+            }
+            self.next_heartbeat = now + HEARTBEAT;
+            self.exchange.tick();
+            let flags = StatusFlags { wants_full_rate: true, ..StatusFlags::default() };
+            let peers = self.exchange.routes().own_report().into_keys();
+            peers.map(|peer| (peer, self.exchange.next_for(peer, flags).unwrap().body)).collect()
+        }
+    }
+
+    /// Regression test: a node that had been paused vouched for a peer that had stopped in the meantime.
+    #[tokio::test(start_paused = true)]
+    async fn nodes_that_are_paused_in_turns_cause_no_change_of_route() {
+        let mut rng = TestRng(1);
+        let mut nodes: BTreeMap<NodeId, Process> = (1..=4).map(|id| (id, Process::new(id, 4))).collect();
+        for step in 0..12_000 {
+            tokio::time::advance(HEARTBEAT / 10).await;
+            for id in 1..=4 {
+                let node = nodes.get_mut(&id).unwrap();
+                if id <= 2 && node.next_pause <= Instant::now() {
+                    node.paused_until = Instant::now() + HEARTBEAT * (12 + rng.below(130) as u32) / 10;
+                    node.next_pause = node.paused_until + HEARTBEAT * (2 + rng.below(50) as u32) / 10;
+                }
+                let statuses = node.step();
+                let links = node.exchange.routes().own_report();
+                assert!(links.values().all(|link| link.route == Route::Direct), "{step}, {id}: {links:?}");
+                for (to, body) in statuses {
+                    nodes.get_mut(&to).unwrap().inbox.push((id, body));
+                }
+            }
         }
     }
 }
