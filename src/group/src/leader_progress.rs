@@ -83,7 +83,9 @@ impl ProgressMonitor {
             (Problem::Disk, group.members().best_transferee(&group.status().voters()))
         } else if apply_checks >= CHECKS_WITHOUT_PROGRESS_MAX {
             (Problem::Apply, group.members().best_transferee(&group.status().voters()))
-        } else if quorum_checks >= CHECKS_WITHOUT_PROGRESS_MAX {
+        } else if quorum_checks >= CHECKS_WITHOUT_PROGRESS_MAX
+            || lapsed_term.is_some() && is_too_slow_for_a_lease(group, connectivity)
+        {
             (Problem::Quorum, voter_that_could_commit(group, connectivity))
         } else {
             return false;
@@ -141,6 +143,12 @@ fn term_without_lease(group: &Group) -> Option<u64> {
     let leader = group.leadership.current().ok()?;
     let age = group.leadership.with_metrics(|metrics| group.status().quorum_ack_age(metrics));
     age.is_none_or(|age| age >= group.leadership.lease()).then_some(leader.term)
+}
+
+/// Returns whether a quorum's acknowledgements take longer than the lease, so that waiting cannot renew it.
+fn is_too_slow_for_a_lease(group: &Group, connectivity: &Connectivity) -> bool {
+    let round_trip_ms = connectivity.quorum_round_trip_ms(group.node, &group.status().voters());
+    round_trip_ms.is_some_and(|ms| u128::from(ms) >= group.leadership.lease().as_millis())
 }
 
 /// Returns another voter whose links are fast enough to keep a lease valid.
