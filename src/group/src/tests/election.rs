@@ -97,6 +97,12 @@ async fn voters_retry_after_a_failed_campaign() {
     for voter in &voters {
         rig.grant(*voter, voters[0], term).await;
     }
+    // A campaign times out only after the voter has noticed it, and openraft's metrics lag.
+    let has_noticed = |voter: &NodeId| {
+        let lost_leader = rig.at(*voter).inbound.election.seen().lost_leader();
+        lost_leader.is_some_and(|lost_leader| lost_leader.vote.leader_id.term == term)
+    };
+    until("they notice the campaign", || voters.iter().all(has_noticed)).await;
     rig.isolate(old);
     let cut = Instant::now();
     rig.leader_of(&voters).await;
