@@ -194,6 +194,10 @@ pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The shortest time between two of those checks, however often the metadata and the peers change.
 pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
+/// The time without requests, entries or changes after which a node suspends its background tasks. It
+/// outlasts the delays with which they follow up a change, such as that for an overdue transaction.
+pub const IDLE_AFTER: Duration = Duration::from_secs(10);
+
 /// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power
 /// loss causes one.
 pub const UNKNOWN_SKIPS_MAX: usize = 16;

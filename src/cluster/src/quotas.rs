@@ -53,7 +53,7 @@ impl Quotas {
             let round = async {
                 join_all(enforcements).await;
                 self.exchange_frequencies(&groups, iteration).await;
-                tokio::time::sleep(RECONCILE_INTERVAL).await;
+                self.storage.activity.next_round(RECONCILE_INTERVAL).await;
             };
             tokio::select! {
                 () = round => {}
@@ -67,7 +67,7 @@ impl Quotas {
         loop {
             let groups: Vec<_> = self.storage.data_groups().collect();
             join_all(groups.iter().map(|group| group.quotas().remove_invalidated())).await;
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
+            self.storage.activity.next_round(RECONCILE_INTERVAL).await;
         }
     }
 

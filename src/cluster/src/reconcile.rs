@@ -52,7 +52,7 @@ impl Reconciler {
                 _ = changed.changed() => {}
                 () = self.reconcile_soon.notified() => {}
                 () = self.storage.repaired.notified() => {}
-                () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
+                () = self.storage.activity.next_round(RECONCILE_INTERVAL) => {}
             }
         }
     }

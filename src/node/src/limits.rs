@@ -231,6 +231,8 @@ pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const HEAP_WAIT_POLL: Duration = Duration::from_millis(2);
 /// How often a node looks for changes of its report that no event announces, such as a full disk.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest time for which an idle node suspends a background task.
+pub const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest id of a cluster in a mirrored state, in bytes. Real ones have 32.
 pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
 /// Maximum consecutive attempts to transfer one group's leadership away from a node with a full disk.

@@ -130,7 +130,8 @@ impl Availability {
                 if survey.outages.is_empty() { REPORT_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
             *self.latest.lock() = survey;
             tokio::select! {
-                _ = changes.within(interval) => {}
+                () = self.storage.activity.next_round(interval) => {}
+                () = changes.next() => {}
                 _ = reports.changed() => {}
             }
             sleep_until(surveyed_at + AVAILABILITY_CHECK_INTERVAL_MIN).await;

@@ -13,11 +13,11 @@ use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::admin_requests::{LedGroup, NodeReport};
 use crate::changes::Changes;
-use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, REPORT_INTERVAL};
+use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, IDLE_AFTER, REPORT_INTERVAL};
 use crate::load_stats::GroupLoads;
 
 pub(crate) struct NodeReports {
@@ -80,22 +80,47 @@ impl NodeReports {
         reports
     }
 
-    /// Background task that publishes each change of this node's report.
+    /// Background task that publishes each change of this node's report, and suspends the other background
+    /// tasks once nothing has happened for [`IDLE_AFTER`].
     pub(crate) async fn run(self: Arc<Self>) {
         let storage = self.node.storage();
         let mut changes = Changes::of(storage, self.node.metadata_store());
+        let mut operations_before = 0;
+        let mut active_at = Instant::now();
         loop {
             self.monitor_peers();
             let report = self.own();
-            if self.published.borrow().as_ref() != Some(&report) {
+            let [hits, misses] = self.node.requests().operations.hits_and_misses();
+            let operations = storage.entries_written() + hits + misses;
+            let is_new = self.published.borrow().as_ref() != Some(&report);
+            if is_new || operations != operations_before || self.has_pending_work(&report) {
+                active_at = Instant::now();
+            }
+            operations_before = operations;
+            storage.activity.set_idle(active_at.elapsed() >= IDLE_AFTER);
+            if is_new {
                 storage.transport.publish_report(wire::encode(|out| put_value(out, &report)));
                 self.published.send_replace(Some(report));
             }
             if changes.within(REPORT_INTERVAL).await {
+                active_at = Instant::now();
+                storage.activity.set_idle(false);
                 // Changes come in bursts.
                 sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
             }
         }
+    }
+
+    /// Returns whether background tasks have work that neither writes to the log nor changes the report.
+    fn has_pending_work(&self, report: &NodeReport) -> bool {
+        let storage = self.node.storage();
+        let Some(metadata) = self.node.metadata_store().get() else { return true };
+        report.disk_shortage.is_some()
+            || report.led.iter().any(|led| !led.lagging.is_empty())
+            || storage.replicas.all().iter().any(|replica| !replica.status().is_available())
+            || metadata.nodes.keys().any(|&node| !storage.is_alive(node))
+            || metadata.running().next().is_some()
+            || metadata.settings.values().any(|settings| settings.idle_ttl_ms.is_some())
     }
 
     /// Monitors the nodes that this one may have to replace: its fellow voters, and the Sentinel master.

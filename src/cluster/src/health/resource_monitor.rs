@@ -126,7 +126,7 @@ impl NodeMonitor {
                 blocking::spawn(quorate_alloc::trim);
             }
             self.transfer_leaders_if_disk_full().await;
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
+            self.storage.activity.next_round(RECONCILE_INTERVAL).await;
         }
     }
 }

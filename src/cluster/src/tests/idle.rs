@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::fakes::key;
 use super::harness::{read, set, write};
 use super::simulated::{Cluster, Simulated};
+use crate::limits::{IDLE_AFTER, REPORT_INTERVAL};
 
 /// Long enough for the leaders to spread, and for the nodes to stop monitoring those that they have called.
 const SETTLING: Duration = Duration::from_secs(12);
@@ -139,4 +140,20 @@ fn appends_and_heartbeats_publish_no_role_change() {
     assert!(!roles.has_changed().unwrap());
     cluster.nodes.remove(leader).crash(&mut TestRng(1));
     cluster.until(|_| roles.has_changed().unwrap());
+}
+
+#[test]
+fn background_tasks_are_suspended_until_a_request_or_a_failure() {
+    let is_idle = |node: &Simulated| node.node.storage().activity.is_idle();
+    let mut cluster = Cluster::start_with(1, 3, defaults);
+    cluster.until(|nodes| nodes.iter().all(is_idle));
+    cluster.write(0, "value").unwrap();
+    cluster.drive(2 * REPORT_INTERVAL);
+    assert!(!cluster.nodes.iter().any(is_idle));
+    cluster.until(|nodes| nodes.iter().all(is_idle));
+    cluster.nodes.remove(0).crash(&mut TestRng(1));
+    cluster.drive(2 * REPORT_INTERVAL);
+    assert!(!cluster.nodes.iter().any(is_idle));
+    cluster.drive(IDLE_AFTER);
+    assert!(!cluster.nodes.iter().any(is_idle), "the failed node may have to be replaced");
 }

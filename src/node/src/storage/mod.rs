@@ -1,5 +1,6 @@
 //! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
 
+mod activity;
 mod disk_monitor;
 mod disk_usage;
 mod frozen_views;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+pub use activity::Activity;
 use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, Shortage};
 pub use disk_usage::{free_bytes, volume_bytes};
@@ -80,6 +82,8 @@ pub struct Storage {
     cluster_memory_max: Mutex<Option<u64>>,
     /// The connections to the peers.
     pub transport: Transport,
+    /// Whether background tasks have anything to examine.
+    pub activity: Activity,
     /// The open replicas.
     pub replicas: Replicas,
     /// The identity file of the data directory.
@@ -130,6 +134,7 @@ impl Storage {
             own_config: config,
             cluster_memory_max: Mutex::default(),
             transport: deps.transport.clone(),
+            activity: Activity::default(),
             replicas: Replicas::new(deps, &identity.identity),
             identity: Mutex::new(identity),
             disk,

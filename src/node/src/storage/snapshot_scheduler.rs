@@ -38,7 +38,7 @@ use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_stat
 use quorate_group::{ChangeError, Group};
 use quorate_snapshots::disk_bytes_for;
 use quorate_util::clock::wall_ms;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::disk_monitor::Shortage;
 use super::snapshot_policy::{GroupStats, Policy};
@@ -133,7 +133,10 @@ impl Storage {
     pub async fn take_snapshots(self: Arc<Self>) {
         loop {
             let before = self.map_bytes();
-            let _ = timeout(SNAPSHOT_CHECK_INTERVAL, self.disk.needs_purge.notified()).await;
+            tokio::select! {
+                () = self.activity.next_round(SNAPSHOT_CHECK_INTERVAL) => {}
+                () = self.disk.needs_purge.notified() => {}
+            }
             let groups = self.replicas.all();
             let filling = grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN;
             let policy = self.snapshot_policy();
@@ -182,7 +185,7 @@ impl Storage {
         let mut measured_at = Instant::now();
         let mut written_before = deps.log.stats().written_bytes;
         loop {
-            sleep(PACE_INTERVAL).await;
+            self.activity.next_round(PACE_INTERVAL).await;
             let now = Instant::now();
             let written = deps.log.stats().written_bytes;
             deps.snapshot_throttle.adapt(
@@ -378,7 +381,8 @@ mod tests {
             checks.set(checks.get() + 1);
             Some("7 bytes are left".to_owned())
         };
-        let result = timeout(SNAPSHOT_REQUEST_INTERVAL / 2, unless_full(taking, full)).await.unwrap();
+        let result =
+            tokio::time::timeout(SNAPSHOT_REQUEST_INTERVAL / 2, unless_full(taking, full)).await.unwrap();
         assert!(result.is_err_and(|error| error.to_string().contains("7 bytes are left")) && requested.get());
         assert_eq!(checks.get(), 1, "it stopped at the first check");
     }
@@ -391,7 +395,7 @@ mod tests {
             (checks.get() > 1).then(|| "full".to_owned())
         };
         let waiting = unless_full(std::future::pending::<Result<(), ChangeError>>(), full);
-        let result = timeout(SNAPSHOT_REQUEST_INTERVAL * 5, waiting).await.unwrap();
+        let result = tokio::time::timeout(SNAPSHOT_REQUEST_INTERVAL * 5, waiting).await.unwrap();
         assert!(result.is_err());
         assert_eq!(checks.get(), 2);
     }

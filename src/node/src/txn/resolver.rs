@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use quorate_base::{GroupId, mutant, task};
 use quorate_group::{Batch, Group};
 use quorate_state::command::{Abort, Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::active::{ActiveTxn, ActiveTxns};
 use crate::limits::{
@@ -71,6 +71,8 @@ impl Resolver {
         let mut decided = Vec::new();
         let mut in_flight = FuturesUnordered::new();
         let mut overdue_checks = interval(TXN_OVERDUE_INTERVAL);
+        overdue_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let activity = &self.router.storage.activity;
         let mut health = self.router.storage.transport.watch_health();
         loop {
             tokio::select! {
@@ -81,7 +83,7 @@ impl Resolver {
                     in_flight.push(self.deliver_decisions(std::mem::take(&mut decided)));
                 }
                 Ok(()) = health.changed() => overdue_checks.reset_immediately(),
-                _ = overdue_checks.tick() => {
+                _ = activity.resumed().then(|()| overdue_checks.tick()) => {
                     // A recovery settles the transactions itself, because a participant may have lost its
                     // records.
                     if self.router.storage.pending_recovery().is_some() {

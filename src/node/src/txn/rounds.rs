@@ -197,7 +197,10 @@ impl Coordinator {
         loop {
             sleep(ROUND_TIMES_CHECK_INTERVAL).await;
             let metadata = self.router.metadata().filter(|_| self.round_node() == self.router.id);
-            let Some(metadata) = metadata else { continue };
+            let Some(metadata) = metadata else {
+                self.router.storage.activity.resumed().await;
+                continue;
+            };
             for &group in metadata.groups.keys() {
                 let recent = self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX / 2);
                 if recent.is_none() && self.router.storage.replicas.get(group).is_none() {
