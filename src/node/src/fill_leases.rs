@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_base::NodeId;
 use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
@@ -78,15 +79,17 @@ impl FillLeases<'_> {
     /// # Errors
     /// Those of [`Node::read`], and those of [`Node::write`] for the lease. The latter have no outcome: a
     /// lease that was granted nevertheless expires.
-    pub async fn read_or_fill(
+    pub fn read_or_fill(
         &self,
         read: Read,
         options: FillOptions,
         deadline: Instant,
-    ) -> Result<(ReadOk, FillLease)> {
-        let key = read.key.clone();
-        let found = self.node.read(read, deadline).await?;
-        self.fill_unless_fresh("", &key, Some(found), options, deadline).await
+    ) -> BoxFuture<'_, Result<(ReadOk, FillLease)>> {
+        Box::pin(async move {
+            let key = read.key.clone();
+            let found = self.node.read(read, deadline).await?;
+            self.fill_unless_fresh("", &key, Some(found), options, deadline).await
+        })
     }
 
     /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading

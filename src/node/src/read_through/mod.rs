@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use circuit_breaker::Breaker;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use origin::{Fetcher, OriginError, OriginResponse};
 use parking_lot::Mutex;
 use quorate_base::key::{Key, NamespaceId};
@@ -179,10 +179,12 @@ impl ReadThrough<'_> {
     ///
     /// # Errors
     /// `origin-failed` if the origin did not establish whether the key exists.
-    pub async fn load(&self, keys: &[Key], deadline: Instant) -> Vec<Result<LoadedKey>> {
-        // Uncached values stay in memory until the reply is sent.
-        let uncached_bytes = AtomicUsize::new(0);
-        join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, deadline))).await
+    pub fn load<'a>(&'a self, keys: &'a [Key], deadline: Instant) -> BoxFuture<'a, Vec<Result<LoadedKey>>> {
+        Box::pin(async move {
+            // Uncached values stay in memory until the reply is sent.
+            let uncached_bytes = AtomicUsize::new(0);
+            join_all(keys.iter().map(|key| self.load_within(key, &uncached_bytes, deadline))).await
+        })
     }
 
     async fn load_within(

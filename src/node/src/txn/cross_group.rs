@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, Result};
@@ -21,18 +22,25 @@ use crate::{Read, ReadOk, WriteOk};
 
 impl Coordinator {
     /// Executes a command in a transaction of its own. After a `moving` error, the caller routes it again.
-    pub(crate) async fn write_cross_group(&self, command: &Command, deadline: Instant) -> Result<WriteOk> {
-        let optimistic = OptimisticTxn::new(self, Deadline::new(deadline));
-        match command {
-            Command::Txn(txn) if self.is_divisible(txn) => {
-                self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await
+    /// The future is boxed, so that the front ends do not compile the commit protocol again.
+    pub(crate) fn write_cross_group<'a>(
+        &'a self,
+        command: &'a Command,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<WriteOk>> {
+        Box::pin(async move {
+            let optimistic = OptimisticTxn::new(self, Deadline::new(deadline));
+            match command {
+                Command::Txn(txn) if self.is_divisible(txn) => {
+                    self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await
+                }
+                Command::MoveElement(moved) => optimistic.run(moved).await,
+                _ => {
+                    let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
+                    Box::pin(optimistic.run(work)).await
+                }
             }
-            Command::MoveElement(moved) => optimistic.run(moved).await,
-            _ => {
-                let work = DependentWrite { command, fetched: BTreeMap::new(), catch_ups: 0 };
-                Box::pin(optimistic.run(work)).await
-            }
-        }
+        })
     }
 
     /// Returns whether each command of a transaction has its keys in one group.
