@@ -56,6 +56,7 @@ impl ClusterNode {
         config: Config,
         http: SocketAddr,
         security: Security,
+        snapshots: Option<SnapshotStore>,
         client_memory: Arc<ClientMemory>,
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
@@ -87,7 +88,8 @@ impl ClusterNode {
         copy_check::respond_to_copies(&identity.identity, &transport)?;
         let listening = transport.clone();
         let start = async move {
-            let Stores { log, snapshots, loads } = open_stores(&config, in_cluster, progress.clone()).await?;
+            let Stores { log, snapshots, loads } =
+                open_stores(&config, in_cluster, snapshots, progress.clone()).await?;
             generation.advance();
             let generation = Some(generation);
             let disk = DiskMonitor::new(&config, Arc::new(free_bytes));
@@ -294,6 +296,7 @@ struct Stores {
 async fn open_stores(
     config: &Config,
     in_cluster: bool,
+    snapshots: Option<SnapshotStore>,
     progress: Arc<StartProgress>,
 ) -> anyhow::Result<Stores> {
     let options = log_options(config, boot_id());
@@ -314,7 +317,10 @@ async fn open_stores(
     });
     let snapshots = async {
         found.await.context("the write-ahead log could not be opened")?;
-        let snapshots = blocking::run(move || SnapshotStore::open_with(snapshot_dir, limits)).await??;
+        let snapshots = match snapshots {
+            Some(snapshots) => snapshots,
+            None => blocking::run(move || SnapshotStore::open_with(snapshot_dir, limits)).await??,
+        };
         let loads = SnapshotPreloads::begin(&snapshots);
         anyhow::Ok((snapshots, loads))
     };

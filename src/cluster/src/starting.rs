@@ -12,6 +12,7 @@ use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
 use quorate_net::tls::Security;
+use quorate_snapshots::SnapshotStore;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -25,6 +26,7 @@ pub struct Starting {
     progress: Arc<StartProgress>,
     node: Arc<OnceLock<ClusterNode>>,
     security: Option<Security>,
+    snapshots: Option<SnapshotStore>,
     client_memory: Arc<ClientMemory>,
     /// When the node stops holding requests, even if it cannot serve them yet.
     hold_deadline: Option<Instant>,
@@ -49,6 +51,12 @@ impl Starting {
     /// the configured ones at startup.
     pub fn secured(security: Security) -> Self {
         Self { security: Some(security), ..Self::new() }
+    }
+
+    /// Makes the node use this snapshot store instead of the one in its data directory. Tests pass one in
+    /// memory, because sled syncs the whole machine whenever it opens a database.
+    pub fn with_snapshots(self, snapshots: SnapshotStore) -> Self {
+        Self { snapshots: Some(snapshots), ..self }
     }
 
     /// Makes [`Self::hold_request`] wait for the node during the next `duration`.
@@ -92,8 +100,17 @@ impl Starting {
                 None => Security::load(&config)?,
             };
             let client_memory = self.client_memory.clone();
+            let snapshots = self.snapshots.clone();
+            let start = ClusterNode::start_reporting(
+                config,
+                http,
+                security,
+                snapshots,
+                client_memory,
+                self.progress.clone(),
+            );
             let node = tokio::select! {
-                node = ClusterNode::start_reporting(config, http, security, client_memory, self.progress.clone()) => node?,
+                node = start => node?,
                 never = self.progress.report() => match never {},
             };
             self.progress.end();

@@ -86,7 +86,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn full_disk_transfers_leaderships_and_writes_continue() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let full = cluster.leader(group).await;
     fill(cluster.at(full)).await;
@@ -107,7 +107,7 @@ async fn full_disk_transfers_leaderships_and_writes_continue() {
 /// A former leader's disk and log state must not affect a group that another node leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn full_former_leader_redirects_requests() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let former = cluster.leader(group).await;
     fill(cluster.at(former)).await;
@@ -141,7 +141,7 @@ async fn snapshot_disk_usage_reports_the_last_measurement() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn all_disks_full_rejects_writes_without_transfers() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     write(cluster.at(1), set("key", "old")).await.unwrap();
     let led_by = cluster.leader(group).await;
@@ -175,7 +175,7 @@ async fn write_eventually(node: &ClusterNode) {
 /// A leader with free space would only exhaust the others' reserve, and a full one has no useful transferee.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     write(cluster.at(1), set("key", "old")).await.unwrap();
     let leader = cluster.leader(group).await;
@@ -212,7 +212,7 @@ async fn assert_read_only(cluster: &TestCluster) {
 /// acknowledged write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn failed_log_stops_the_node_without_data_loss() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let failing = cluster.leader(group).await;
     std::fs::remove_dir_all(cluster.dir(failing).join("log")).unwrap();
@@ -248,7 +248,7 @@ async fn failed_log_stops_the_node_without_data_loss() {
 /// The open files would still accept writes, but a restart could not find them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn removed_data_directory_stops_acknowledgements() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     let victim = cluster.leader(group).await;
     write(cluster.at(victim), set("key", "old")).await.unwrap();

@@ -1,6 +1,7 @@
 //! An in-process test cluster, of three nodes by default. Nodes can be stopped, modified on disk and
 //! restarted.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use quorate_common::config::Config;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{Read, WriteOk};
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::ValuePart;
 use tempfile::TempDir;
@@ -17,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::fakes::{any_local_addr, key, within};
-use crate::ClusterNode;
+use crate::{ClusterNode, Starting};
 
 /// A timeout that only a failing test reaches.
 pub(super) const LONG: Duration = Duration::from_secs(30);
@@ -30,6 +32,8 @@ pub(super) struct TestCluster {
     /// Node `i` has id `i + 1`; `None` while it is stopped.
     nodes: Vec<Option<ClusterNode>>,
     configs: Vec<Config>,
+    /// The snapshots of each node, or `None` if they are in sled.
+    snapshots: Option<BTreeMap<NodeId, FaultySnapshots>>,
     _dir: TempDir,
 }
 
@@ -44,17 +48,34 @@ impl TestCluster {
         Self::of(3, settings).await
     }
 
-    /// Starts `count` nodes, by default with one data group for each.
+    /// Starts `count` nodes, by default with one data group for each. Their snapshots stay in memory.
     pub(super) async fn of(count: usize, settings: impl Fn(&mut Config)) -> Self {
+        Self::start_nodes(count, Some(BTreeMap::new()), settings).await
+    }
+
+    /// Like [`Self::of`], for a test that changes the files of a node.
+    pub(super) async fn on_sled(count: usize, settings: impl Fn(&mut Config)) -> Self {
+        Self::start_nodes(count, None, settings).await
+    }
+
+    async fn start_nodes(
+        count: usize,
+        snapshots: Option<BTreeMap<NodeId, FaultySnapshots>>,
+        settings: impl Fn(&mut Config),
+    ) -> Self {
         for _ in 1..ATTEMPTS {
-            if let Ok(cluster) = Self::try_start(count, &settings).await {
+            if let Ok(cluster) = Self::try_start(count, snapshots.clone(), &settings).await {
                 return cluster;
             }
         }
-        Self::try_start(count, &settings).await.unwrap()
+        Self::try_start(count, snapshots, &settings).await.unwrap()
     }
 
-    async fn try_start(count: usize, settings: &impl Fn(&mut Config)) -> anyhow::Result<Self> {
+    async fn try_start(
+        count: usize,
+        snapshots: Option<BTreeMap<NodeId, FaultySnapshots>>,
+        settings: &impl Fn(&mut Config),
+    ) -> anyhow::Result<Self> {
         let dir = quorate_test_dir::tempdir()?;
         let peers = free_ports(count).await?;
         let seeds: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
@@ -73,9 +94,10 @@ impl TestCluster {
             settings(&mut config);
             config
         });
-        let mut cluster = Self { nodes: Vec::new(), configs: configs.collect(), _dir: dir };
-        for config in &cluster.configs {
-            cluster.nodes.push(Some(ClusterNode::start(config.clone(), any_local_addr()).await?));
+        let mut cluster = Self { nodes: Vec::new(), configs: configs.collect(), snapshots, _dir: dir };
+        for config in cluster.configs.clone() {
+            let node = cluster.start_node(config).await?;
+            cluster.nodes.push(Some(node));
         }
         for node in 1..=count {
             cluster.ready(node as NodeId).await;
@@ -83,11 +105,23 @@ impl TestCluster {
         Ok(cluster)
     }
 
+    async fn start_node(&mut self, config: Config) -> anyhow::Result<ClusterNode> {
+        let mut starting = Starting::new();
+        if let Some(snapshots) = &mut self.snapshots {
+            let disk = snapshots.entry(config.id).or_default();
+            // The tasks of the node's previous run may still use the old handle.
+            *disk = disk.crashed();
+            starting = starting.with_snapshots(disk.open_store()?);
+        }
+        starting.start(config, any_local_addr()).await
+    }
+
     pub(super) fn at(&self, node: NodeId) -> &ClusterNode {
         self.nodes[node as usize - 1].as_ref().expect("the node runs")
     }
 
     pub(super) fn dir(&self, node: NodeId) -> PathBuf {
+        assert!(self.snapshots.is_none(), "the directory lacks the snapshots; use `TestCluster::on_sled`");
         self.configs[node as usize - 1].data_dir.clone()
     }
 
@@ -112,7 +146,7 @@ impl TestCluster {
         let deadline = Instant::now() + LONG;
         // The stopped node's file locks are released only when its last task ends.
         let started = loop {
-            match ClusterNode::start(config.clone(), any_local_addr()).await {
+            match self.start_node(config.clone()).await {
                 Ok(node) => break node,
                 Err(error) => assert!(Instant::now() < deadline, "{error:#}"),
             }
@@ -128,7 +162,8 @@ impl TestCluster {
             Config { id, peer: any_local_addr(), bootstrap_expect: 0, ..self.configs[0].clone() };
         config.data_dir.set_file_name(id.to_string());
         zone.clone_into(&mut config.zone);
-        self.nodes.push(Some(ClusterNode::start(config.clone(), any_local_addr()).await.unwrap()));
+        let node = self.start_node(config.clone()).await.unwrap();
+        self.nodes.push(Some(node));
         self.configs.push(config);
         self.ready(id).await;
         id

@@ -66,7 +66,7 @@ pub(super) fn name_in(node: &ClusterNode, group: GroupId, prefix: &str) -> Strin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
-    let mut cluster = TestCluster::of(5, |config| {
+    let mut cluster = TestCluster::on_sled(5, |config| {
         config.groups = 1;
         config.replication_factor = 5;
     })
@@ -112,7 +112,7 @@ async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
 /// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_names_the_lost_group_and_recovery_releases_it() {
-    let mut cluster = TestCluster::of(5, |config| config.groups = 2).await;
+    let mut cluster = TestCluster::on_sled(5, |config| config.groups = 2).await;
     let [lost, locked, free] = [(1, "lost"), (2, "locked"), (2, "free")]
         .map(|(group, prefix)| name_in(cluster.at(5), group, prefix));
     cluster.stop(1).await;
@@ -162,7 +162,7 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
 /// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
-    let mut cluster = TestCluster::of(5, |config| config.groups = 2).await;
+    let mut cluster = TestCluster::on_sled(5, |config| config.groups = 2).await;
     cluster.stop(1).await;
     cluster.stop(3).await;
     until("group 1 is down", || cluster.at(5).requests().router.is_down(1)).await;
@@ -178,7 +178,7 @@ async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_takes_the_namespaces_that_only_a_data_group_has() {
-    let mut cluster = TestCluster::with(|config| config.groups = 1).await;
+    let mut cluster = TestCluster::on_sled(3, |config| config.groups = 1).await;
     // The data group gets a change whose entry in the meta group is lost.
     let mut lost = cluster.at(1).metadata_store().read_for_update().await.unwrap();
     lost.namespaces.insert("orders".to_owned(), 1024);

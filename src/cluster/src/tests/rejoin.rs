@@ -19,7 +19,8 @@ async fn restart_empty(cluster: &mut TestCluster, node: NodeId, id: NodeId) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn node_that_lost_its_volume_replaces_its_old_id() {
     let mut cluster =
-        TestCluster::with(|config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true)).await;
+        TestCluster::on_sled(3, |config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true))
+            .await;
     write(cluster.at(2), set("key", "value")).await.unwrap();
     cluster.stop(1).await;
     restart_empty(&mut cluster, 1, 11).await;
@@ -41,7 +42,8 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin() {
     let mut cluster =
-        TestCluster::with(|config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true)).await;
+        TestCluster::on_sled(3, |config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true))
+            .await;
     write(cluster.at(2), set("key", "value")).await.unwrap();
     // The volume is lost as soon as its id has a vote: first in the meta group, then in the data group.
     for (id, group) in [(11, META_GROUP), (21, 1), (31, 1)] {
@@ -59,7 +61,7 @@ async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn empty_nodes_do_not_bootstrap_while_a_seed_may_have_data() {
-    let mut cluster = TestCluster::with(|config| (config.auto_id, config.groups) = (true, 1)).await;
+    let mut cluster = TestCluster::on_sled(3, |config| (config.auto_id, config.groups) = (true, 1)).await;
     for node in 1..=3 {
         cluster.stop(node).await;
     }

@@ -31,7 +31,7 @@ fn digest(cluster: &TestCluster, node: NodeId, group: GroupId) -> Option<(Option
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn removed_replica_is_deleted_and_can_rejoin() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&key("{one}")).unwrap();
     let leader = cluster.leader(group).await;
     let gone = (1..=3).find(|node| *node != leader).unwrap();
@@ -68,7 +68,7 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replica_rejoins_although_the_leader_briefly_had_no_quorum() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&key("{one}")).unwrap();
     change(cluster.at(1), group, GroupChange::RemoveVoter(3)).await;
     let leader = cluster.leader(group).await;
@@ -87,7 +87,7 @@ async fn replica_rejoins_although_the_leader_briefly_had_no_quorum() {
 /// The leader's verdict after the replica has closed decides, not any earlier observation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replica_that_is_still_needed_keeps_its_data() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&key("{one}")).unwrap();
     write(cluster.at(1), set("{one}", "kept")).await.unwrap();
     let leader = cluster.leader(group).await;

@@ -32,7 +32,7 @@ fn value(seed: u32) -> Vec<u8> {
 
 /// Starts a cluster in which one data group and the meta group have snapshots and purged logs on every node.
 async fn with_snapshots() -> (TestCluster, GroupId) {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&key("{one}")).unwrap();
     for number in 0..KEYS {
         write(cluster.at(1), set(&format!("{{one}}{number}"), value(number))).await.unwrap();

@@ -13,6 +13,7 @@ use openraft::raft::VoteRequest;
 use quorate_base::{GroupId, NodeId};
 use quorate_net::transport::{Lane, Net, Transport, TransportConfig};
 use quorate_snapshots::SnapshotStore;
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{Command, Replies};
 use quorate_state::map::Lookup;
 use quorate_wal::{SharedLog, WalOptions};
@@ -294,7 +295,7 @@ impl Replica {
         let heartbeat = Duration::from_millis(raft.election_timeout_max / 6);
         let config = TransportConfig { node, listen, net: Net::Tcp, heartbeat };
         let transport = Transport::bind(config).await.unwrap();
-        let snapshots = SnapshotStore::open(dir.join("snapshots")).unwrap();
+        let snapshots = FaultySnapshots::default().open_store().unwrap();
         let log = reopened(dir.join("log")).await;
         let throttle = Arc::new(SnapshotThrottle::new(u64::MAX));
         let appends = Arc::default();

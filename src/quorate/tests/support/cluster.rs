@@ -1,5 +1,5 @@
 //! In-process test clusters. Each node has its own runtime, data directory and listeners, and can be stopped
-//! gracefully or killed as if by `kill -9`.
+//! gracefully or killed as if by `kill -9`. Its snapshots stay in memory.
 
 use std::net::SocketAddr;
 
@@ -8,6 +8,7 @@ use quorate_cluster::{ClusterNode, Starting};
 use quorate_common::config::Config;
 use quorate_net::tls::{ClientListener, Security};
 use quorate_redis_server::{ListenerKind, Resp};
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -82,7 +83,8 @@ impl Server {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let (stop, stopping) = watch::channel(false);
         let started = runtime.spawn(async move {
-            let starting = Starting::secured(certificates.clone());
+            let starting = Starting::secured(certificates.clone())
+                .with_snapshots(FaultySnapshots::default().open_store()?);
             let node = starting.start(config.clone(), http).await?;
             let redis = Resp::new(config, node.clone());
             redis.register(&node);
