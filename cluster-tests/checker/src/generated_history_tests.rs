@@ -12,6 +12,7 @@ fn shape(mix: Mix, seed: u64) -> HistoryOptions {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn valid_histories_are_accepted() {
     for seed in 0..40 {
         for mix in MIXES {

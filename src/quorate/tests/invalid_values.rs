@@ -10,7 +10,7 @@ use quorate_base::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Set, content};
 use tokio::time::Instant;
 
-use crate::support::{Cluster, Redis};
+use crate::support::{Cluster, Namespace, Redis};
 
 /// A stream whose last ID, 1-0, is below its top entry, 5-1.
 const INVALID_STREAM: &str = "130110000000000000000500000000000000011f1f0000000b000101000100010001000100010001010181660281760206\
@@ -63,8 +63,8 @@ async fn store_invalid_set(cluster: &Cluster, name: &str) -> Key {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_rejects_a_stream_whose_last_id_is_below_its_top_entry() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let byte = |at| u8::from_str_radix(&INVALID_STREAM[at..at + 2], 16).unwrap();
     let payload: Vec<u8> = (0..INVALID_STREAM.len()).step_by(2).map(byte).collect();
     redis.send(&restore("st", &payload)).await;

@@ -1,13 +1,13 @@
 //! Invalid input gets the documented error and changes nothing.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, Namespace};
 
-const PATH: &str = "/v1/kv/default/b";
+const PATH: &str = "/v1/kv/$ns/b";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_bodies() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let bodies = [
         "",
         "x",
@@ -46,37 +46,34 @@ async fn bad_bodies() {
     let typed = client.send("PUT", PATH, &[("Content-Type", "text/xml")], r#"{"value":1}"#).await;
     typed.not_applied(415, "media-type");
     client.get(PATH).await.problem(404, "miss");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn curl_default_content_type_is_treated_as_json() {
-    let cluster = Cluster::single().await;
+    let namespace = Namespace::new().await;
     let curl = [("Content-Type", "application/x-www-form-urlencoded")];
-    cluster.client(0).send("PUT", PATH, &curl, r#"{"value":1}"#).await.json(201);
-    cluster.stop().await;
+    namespace.client.send("PUT", PATH, &curl, r#"{"value":1}"#).await.json(201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_keys() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     for key in ["%", "%4", "a%zz"] {
         for view in ["kv", "raw"] {
-            let path = format!("/v1/{view}/default/{key}");
+            let path = format!("/v1/{view}/$ns/{key}");
             client.put(&path, r#"{"value":1}"#).await.not_applied(400, "bad-key");
             client.get(&path).await.problem(400, "bad-key");
             client.delete(&path).await.not_applied(400, "bad-key");
         }
     }
     let long = "a2tr".repeat(22_000);
-    for (path, key) in [("/v1/kv/default/", "?"), ("/v1/kv/default/", &long), ("/v1/kv/default/a", "YQ==")] {
+    for (path, key) in [("/v1/kv/$ns/", "?"), ("/v1/kv/$ns/", &long), ("/v1/kv/$ns/a", "YQ==")] {
         let header = [("X-Quorate-Key", key)];
         client.send("PUT", path, &header, r#"{"value":1}"#).await.not_applied(400, "bad-key");
     }
-    client.put(&format!("/v1/kv/default/{}", "k".repeat(60_000)), r#"{"value":1}"#).await.json(201);
-    client.put(&format!("/v1/kv/default/{}", "%ff".repeat(1024)), r#"{"value":1}"#).await.json(201);
-    cluster.stop().await;
+    client.put(&format!("/v1/kv/$ns/{}", "k".repeat(60_000)), r#"{"value":1}"#).await.json(201);
+    client.put(&format!("/v1/kv/$ns/{}", "%ff".repeat(1024)), r#"{"value":1}"#).await.json(201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,13 +106,13 @@ async fn bad_queries() {
 async fn unknown_paths_and_methods_are_rejected() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for path in ["/v1", "/v1/kv", "/v1/kv/", "/v1/raw/default", "/v1/openapi", "/v2/kv/a/b", "//livez"] {
+    for path in ["/v1", "/v1/kv", "/v1/kv/", "/v1/raw/$ns", "/v1/openapi", "/v2/kv/a/b", "//livez"] {
         client.get(path).await.problem(404, "not-found");
     }
     let cases = [
-        ("PUT", "/v1/kv/default", "GET,HEAD"),
+        ("PUT", "/v1/kv/$ns", "GET,HEAD"),
         ("POST", PATH, "DELETE,GET,HEAD,PATCH,PUT"),
-        ("PATCH", "/v1/raw/default/a", "DELETE,GET,HEAD,PUT"),
+        ("PATCH", "/v1/raw/$ns/a", "DELETE,GET,HEAD,PUT"),
         ("GET", "/v1/batch", "POST"),
         ("GET", "/v1/txn", "POST"),
         ("DELETE", "/v1/cluster", "GET,HEAD"),
@@ -134,8 +131,8 @@ async fn unknown_paths_and_methods_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_id_is_echoed_or_generated() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let kept = client.send("GET", PATH, &[("X-Request-Id", "trace-7")], "").await;
     assert_eq!(kept.problem(404, "miss")["request_id"], "trace-7");
     let odd = client.send("GET", PATH, &[("X-Request-Id", "<script>")], "").await;
@@ -144,7 +141,6 @@ async fn request_id_is_echoed_or_generated() {
         client.get("/livez").await.header("x-request-id"),
         client.get("/livez").await.header("x-request-id")
     );
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,8 +149,8 @@ async fn common_mistakes_are_explained() {
     let client = cluster.client(0);
     let value = r#"{"value":1}"#;
     for (method, path, body, status, remedy) in [
-        ("PUT", "/v1/kv/default/", value, 400, "X-Quorate-Key"),
-        ("DELETE", "/v1/raw/default/", "", 400, "X-Quorate-Key"),
+        ("PUT", "/v1/kv/$ns/", value, 400, "X-Quorate-Key"),
+        ("DELETE", "/v1/raw/$ns/", "", 400, "X-Quorate-Key"),
         ("PUT", "/v1/kv/foo", value, 405, "try /v1/kv/default/foo"),
         ("GET", "/v1/kv/foo", "", 404, "try /v1/kv/default/foo"),
         ("PUT", "/v1/raw/foo", value, 404, "try /v1/raw/default/foo"),
@@ -172,7 +168,7 @@ async fn common_mistakes_are_explained() {
         assert_eq!(response.status, status, "{response:?}");
         assert!(String::from_utf8_lossy(&response.body).contains(remedy), "{response:?}");
     }
-    let written = client.send("PUT", "/v1/kv/default/", &[("X-Quorate-Key", "")], value).await.json(201);
+    let written = client.send("PUT", "/v1/kv/$ns/", &[("X-Quorate-Key", "")], value).await.json(201);
     assert_eq!(written["key"], "");
     cluster.stop().await;
 }

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, Namespace};
 
-const PATH: &str = "/v1/kv/default/c";
+const PATH: &str = "/v1/kv/$ns/c";
 
 async fn put(client: &Client, name: &str, value: &str) -> crate::support::HttpResponse {
     client.send("PUT", PATH, &[(name, value)], r#"{"value":"x"}"#).await
@@ -12,21 +12,20 @@ async fn put(client: &Client, name: &str, value: &str) -> crate::support::HttpRe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn create_only() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let created = put(client, "If-None-Match", "*").await;
     created.json(201);
     let refused = put(client, "If-None-Match", "*").await;
     let problem = refused.not_applied(412, "version-mismatch");
     assert_eq!(refused.header("etag"), created.header("etag"));
     assert_eq!(problem["current_version"], created.json(201)["version"]);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn put_with_if_match_requires_that_version() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     put(client, "If-Match", "\"1\"").await.not_applied(412, "version-mismatch");
     put(client, "If-Match", "*").await.not_applied(412, "version-mismatch");
     client.get(PATH).await.problem(404, "miss");
@@ -37,13 +36,12 @@ async fn put_with_if_match_requires_that_version() {
     stale.not_applied(412, "version-mismatch");
     assert_eq!(stale.header("etag"), client.get(PATH).await.header("etag"));
     put(client, "If-Match", "*").await.json(200);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn patch_and_delete_with_if_match_require_that_version() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let tag = client.put(PATH, r#"{"value":1}"#).await.header("etag").to_owned();
     let wrong = [("If-Match", "\"0\"")];
     client.send("PATCH", PATH, &wrong, r#"{"op":"incr"}"#).await.not_applied(412, "version-mismatch");
@@ -52,16 +50,15 @@ async fn patch_and_delete_with_if_match_require_that_version() {
     assert_eq!(next.json(200)["value"], 2);
     let right = [("If-Match", next.header("etag"))];
     assert_eq!(client.send("DELETE", PATH, &right, "").await.json(200)["deleted"], true);
-    client.send("DELETE", "/v1/raw/default/c", &right, "").await.not_applied(412, "version-mismatch");
-    cluster.stop().await;
+    client.send("DELETE", "/v1/raw/$ns/c", &right, "").await.not_applied(412, "version-mismatch");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn get_with_current_etag_is_304() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let tag = client.put(PATH, r#"{"value":1}"#).await.header("etag").to_owned();
-    for path in [PATH, "/v1/raw/default/c"] {
+    for path in [PATH, "/v1/raw/$ns/c"] {
         let same = client.send("GET", path, &[("If-None-Match", &format!("\"0\", {tag}"))], "").await;
         assert_eq!((same.status, same.header("etag"), same.body.len()), (304, tag.as_str(), 0));
         assert_eq!(client.send("GET", path, &[("If-None-Match", "\"0\"")], "").await.status, 200);
@@ -70,8 +67,7 @@ async fn get_with_current_etag_is_304() {
         assert_eq!(client.send("GET", path, &[("If-None-Match", &weak)], "").await.status, 304);
         assert_eq!(client.send("GET", path, &[("If-None-Match", "\"1-gzip\"")], "").await.status, 200);
     }
-    client.send("GET", "/v1/kv/default/none", &[("If-None-Match", "*")], "").await.problem(404, "miss");
-    cluster.stop().await;
+    client.send("GET", "/v1/kv/$ns/none", &[("If-None-Match", "*")], "").await.problem(404, "miss");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, Namespace};
 
-const PATH: &str = "/v1/kv/default/user:42";
+const PATH: &str = "/v1/kv/$ns/user:42";
 const FILL: &str = "X-Quorate-Fill";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +38,7 @@ async fn one_reader_gets_the_lease_and_others_wait() {
         .await
         .not_applied(412, "version-mismatch");
     // The raw endpoint supports fill leases too.
-    let raw = "/v1/raw/default/user:42";
+    let raw = "/v1/raw/$ns/user:42";
     let token = client.get(&format!("{raw}?fill=30s")).await.header(FILL).to_owned();
     client.send("PUT", raw, &[(FILL, &token)], "bytes").await.json(201);
     // Fill leases are not visible as keys or as a namespace.
@@ -48,8 +48,8 @@ async fn one_reader_gets_the_lease_and_others_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_fill_requests_are_rejected() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     for query in ["fill=0s", "fill=5", "fill=61s", "fill=1s&wait=0s"] {
         client.get(&format!("{PATH}?{query}")).await.problem(400, "bad-request");
     }
@@ -63,5 +63,4 @@ async fn invalid_fill_requests_are_rejected() {
         .not_applied(400, "bad-request");
     client.send("DELETE", PATH, &[(FILL, "1")], "").await.not_applied(412, "version-mismatch");
     client.send("PUT", PATH, &[(FILL, "1")], r#"{"value":1}"#).await.not_applied(412, "version-mismatch");
-    cluster.stop().await;
 }

@@ -2,19 +2,19 @@
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::Namespace;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_created_replaced_read_and_deleted() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    let path = "/v1/kv/default/user:42";
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let path = "/v1/kv/$ns/user:42";
 
     let created = client.put(path, r#"{"value":{"name":"Ann"},"ttl_ms":30000}"#).await;
     let body = created.json(201);
     let version = body["version"].as_u64().unwrap();
     let expected = json!({
-        "ns": "default", "key": "user:42", "version": version, "expires_in_ms": 30_000, "created": true,
+        "ns": namespace.name, "key": "user:42", "version": version, "expires_in_ms": 30_000, "created": true,
     });
     assert_eq!(body, expected);
     assert_eq!(created.header("etag"), format!("\"{version}\""));
@@ -42,14 +42,13 @@ async fn a_key_is_created_replaced_read_and_deleted() {
 
     let again = client.put(path, r#"{"value":1}"#).await.json(201);
     assert!(again["version"].as_u64() > deleted["version"].as_u64(), "versions only grow");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_key_is_a_miss() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    for path in ["/v1/kv/default/none", "/v1/raw/default/none"] {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    for path in ["/v1/kv/$ns/none", "/v1/raw/$ns/none"] {
         let miss = client.get(path).await;
         let problem = miss.problem(404, "miss");
         assert!(problem.get("outcome").is_none(), "a read has no outcome: {problem}");
@@ -58,15 +57,14 @@ async fn a_missing_key_is_a_miss() {
     }
     client.get("/v1/kv/nowhere/a").await.problem(404, "unknown-namespace");
     client.put("/v1/kv/nowhere/a", r#"{"value":1}"#).await.not_applied(404, "unknown-namespace");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn head_is_get_without_the_body() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    client.put("/v1/kv/default/h", r#"{"value":"text"}"#).await.json(201);
-    for path in ["/v1/kv/default/h", "/v1/raw/default/h"] {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    client.put("/v1/kv/$ns/h", r#"{"value":"text"}"#).await.json(201);
+    for path in ["/v1/kv/$ns/h", "/v1/raw/$ns/h"] {
         let get = client.get(path).await;
         let head = client.send("HEAD", path, &[], "").await;
         assert_eq!((head.status, head.body.len()), (200, 0));
@@ -74,15 +72,14 @@ async fn head_is_get_without_the_body() {
         assert_eq!(head.header("content-type"), get.header("content-type"));
         assert_eq!(head.header("etag"), get.header("etag"));
     }
-    let miss = client.send("HEAD", "/v1/kv/default/none", &[], "").await;
+    let miss = client.send("HEAD", "/v1/kv/$ns/none", &[], "").await;
     assert_eq!((miss.status, miss.body.len()), (404, 0));
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_values_round_trip() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let values = [
         "null",
         "true",
@@ -95,26 +92,25 @@ async fn json_values_round_trip() {
         r#""quote \" and é""#,
     ];
     for value in values {
-        client.put("/v1/kv/default/v", &format!("{{\"value\": {value} }}")).await;
-        let body = client.get("/v1/kv/default/v").await;
+        client.put("/v1/kv/$ns/v", &format!("{{\"value\": {value} }}")).await;
+        let body = client.get("/v1/kv/$ns/v").await;
         let text = std::str::from_utf8(&body.body).unwrap();
         assert!(text.contains(&format!("\"value\":{value},")), "{value} is not in {text}");
     }
     let deep = format!("{}{}", "[".repeat(200_000), "]".repeat(200_000));
-    client.put("/v1/kv/default/v", &format!("{{\"value\":{deep}}}")).await.json(200);
-    assert!(std::str::from_utf8(&client.get("/v1/kv/default/v").await.body).unwrap().contains(&deep));
-    client.put("/v1/kv/default/v", r#"{"value_b64":"AP8="}"#).await.json(200);
-    let body = client.get("/v1/kv/default/v").await.json(200);
+    client.put("/v1/kv/$ns/v", &format!("{{\"value\":{deep}}}")).await.json(200);
+    assert!(std::str::from_utf8(&client.get("/v1/kv/$ns/v").await.body).unwrap().contains(&deep));
+    client.put("/v1/kv/$ns/v", r#"{"value_b64":"AP8="}"#).await.json(200);
+    let body = client.get("/v1/kv/$ns/v").await.json(200);
     assert_eq!(body["value_b64"], "AP8=");
     assert!(body.get("value").is_none());
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn incr_and_append() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    let path = "/v1/kv/default/n";
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let path = "/v1/kv/$ns/n";
     client.patch(path, r#"{"op":"incr"}"#).await.not_applied(404, "miss");
     let made = client.patch(path, r#"{"op":"incr","by":5,"init":10}"#).await;
     assert_eq!(
@@ -130,7 +126,7 @@ async fn incr_and_append() {
     client.put(path, r#"{"value":"word"}"#).await.json(200);
     client.patch(path, r#"{"op":"incr"}"#).await.not_applied(422, "not-a-number");
 
-    let text = "/v1/kv/default/t";
+    let text = "/v1/kv/$ns/t";
     assert_eq!(client.patch(text, r#"{"op":"append","value":"ab"}"#).await.json(200)["len"], 2);
     assert_eq!(client.patch(text, r#"{"op":"append","value":"c"}"#).await.json(200)["len"], 3);
     assert_eq!(client.get(text).await.json(200)["value"], "abc");
@@ -138,13 +134,12 @@ async fn incr_and_append() {
     assert_eq!(client.get(text).await.json(200)["value_b64"], "YWJj/w==");
     client.put(text, r#"{"value":[1]}"#).await.json(200);
     client.patch(text, r#"{"op":"append","value":"x"}"#).await.not_applied(422, "invalid-value");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_are_bytes_and_never_normalised() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let keys = [
         "a//b",
         "a/b",
@@ -160,30 +155,28 @@ async fn keys_are_bytes_and_never_normalised() {
         "a%2Fb%25",
     ];
     for (number, key) in keys.iter().enumerate() {
-        client.put(&format!("/v1/kv/default/{key}"), &format!("{{\"value\":{number}}}")).await.json(201);
+        client.put(&format!("/v1/kv/$ns/{key}"), &format!("{{\"value\":{number}}}")).await.json(201);
     }
     for (number, key) in keys.iter().enumerate() {
-        assert_eq!(client.get(&format!("/v1/kv/default/{key}")).await.json(200)["value"], number, "{key}");
+        assert_eq!(client.get(&format!("/v1/kv/$ns/{key}")).await.json(200)["value"], number, "{key}");
     }
-    assert_eq!(client.get("/v1/kv/default/a%2Fb").await.json(200)["value"], 1, "the same key as a/b");
-    let odd = client.get("/v1/kv/default/%ff").await.json(200);
+    assert_eq!(client.get("/v1/kv/$ns/a%2Fb").await.json(200)["value"], 1, "the same key as a/b");
+    let odd = client.get("/v1/kv/$ns/%ff").await.json(200);
     assert_eq!((odd.get("key"), &odd["key_b64"]), (None, &json!("/w==")));
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_use_the_requested_consistency() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
-    client.put("/v1/kv/default/c", r#"{"value":1}"#).await.json(201);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    client.put("/v1/kv/$ns/c", r#"{"value":1}"#).await.json(201);
     for consistency in ["linearizable", "lease"] {
-        let reply = client.get(&format!("/v1/kv/default/c?consistency={consistency}")).await;
+        let reply = client.get(&format!("/v1/kv/$ns/c?consistency={consistency}")).await;
         assert_eq!(reply.json(200)["value"], 1);
         assert!(["linearizable", "lease"].contains(&reply.header("x-quorate-consistency")));
         assert!(reply.headers.get("x-quorate-staleness-ms").is_none());
     }
-    let local = client.get("/v1/kv/default/c?consistency=local&max_staleness=10s").await;
+    let local = client.get("/v1/kv/$ns/c?consistency=local&max_staleness=10s").await;
     assert_eq!((local.status, local.header("x-quorate-consistency")), (200, "local"));
     local.header("x-quorate-staleness-ms").parse::<u64>().unwrap();
-    cluster.stop().await;
 }

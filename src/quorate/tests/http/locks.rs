@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, Namespace};
 
-const LOCK: &str = "/v1/locks/default/nightly%20job";
+const LOCK: &str = "/v1/locks/$ns/nightly%20job";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lock_is_exclusive_and_fences_writes() {
@@ -24,7 +24,7 @@ async fn lock_is_exclusive_and_fences_writes() {
     let fence = format!("nightly%20job={}", taken["fence"]);
     let write = |value: &'static str| {
         let fence = fence.clone();
-        async move { client.send("PUT", "/v1/kv/default/report", &[("X-Quorate-Fence", &fence)], value).await }
+        async move { client.send("PUT", "/v1/kv/$ns/report", &[("X-Quorate-Fence", &fence)], value).await }
     };
     write(r#"{"value":"by a"}"#).await.json(201);
     // Another client waits until the lock is released.
@@ -36,14 +36,14 @@ async fn lock_is_exclusive_and_fences_writes() {
     assert!(released);
     assert!(next.json(200)["fence"].as_u64() > taken["fence"].as_u64());
     write(r#"{"value":"too late"}"#).await.not_applied(412, "version-mismatch");
-    assert_eq!(client.get("/v1/kv/default/report").await.json(200)["value"], "by a");
+    assert_eq!(client.get("/v1/kv/$ns/report").await.json(200)["value"], "by a");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_lock_requests_are_rejected() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     for (body, status, name) in [
         ("{}", 400, "bad-request"),
         (r#"{"owner":"","ttl_ms":1}"#, 422, "invalid-value"),
@@ -55,18 +55,14 @@ async fn invalid_lock_requests_are_rejected() {
     }
     client.delete(LOCK).await.not_applied(400, "bad-request");
     client.put("/v1/locks/none/a", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(404, "unknown-namespace");
-    client.put("/v1/kv/default/lock:taken", r#"{"value":1}"#).await.json(201);
-    client
-        .put("/v1/locks/default/taken", r#"{"owner":"a","ttl_ms":1}"#)
-        .await
-        .not_applied(422, "invalid-value");
+    client.put("/v1/kv/$ns/lock:taken", r#"{"value":1}"#).await.json(201);
+    client.put("/v1/locks/$ns/taken", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(422, "invalid-value");
     for fence in ["", "a", "a=", "=1", "a=-1", "a=x", "%=1"] {
         let headers = [("X-Quorate-Fence", fence)];
-        let refused = client.send("PUT", "/v1/kv/default/k", &headers, r#"{"value":1}"#).await;
+        let refused = client.send("PUT", "/v1/kv/$ns/k", &headers, r#"{"value":1}"#).await;
         assert_eq!(refused.status, 400, "{fence:?}");
     }
     let headers = [("X-Quorate-Fence", "free=1")];
-    let refused = client.send("DELETE", "/v1/kv/default/lock:taken", &headers, "").await;
+    let refused = client.send("DELETE", "/v1/kv/$ns/lock:taken", &headers, "").await;
     refused.not_applied(412, "version-mismatch");
-    cluster.stop().await;
 }

@@ -1,14 +1,14 @@
 //! The `/v1/raw` endpoint: values as bytes with a content type.
 
-use crate::support::Cluster;
+use crate::support::Namespace;
 
-const PATH: &str = "/v1/raw/default/r";
-const JSON: &str = "/v1/kv/default/r";
+const PATH: &str = "/v1/raw/$ns/r";
+const JSON: &str = "/v1/kv/$ns/r";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_and_content_type_round_trip() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let cases: [(Option<&str>, &[u8], &str); 9] = [
         (None, b"\x00\xff", "application/octet-stream"),
         (Some("application/octet-stream"), b"", "application/octet-stream"),
@@ -27,13 +27,12 @@ async fn bytes_and_content_type_round_trip() {
         let get = client.get(PATH).await;
         assert_eq!((get.status, &get.body[..], get.header("content-type")), (200, bytes, expected));
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_and_raw_endpoints_share_entries() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     client.put(JSON, r#"{"value":"plain \"text\""}"#).await.json(201);
     let raw = client.get(PATH).await;
     assert_eq!(
@@ -52,13 +51,12 @@ async fn json_and_raw_endpoints_share_entries() {
     assert_eq!((&raw.body[..], raw.header("content-type")), (&b"y"[..], "image/png"));
     assert_eq!(client.delete(PATH).await.json(200)["deleted"], true);
     client.get(JSON).await.problem(404, "miss");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raw_read_has_http_caching_headers() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let put = client.put(&format!("{PATH}?ttl=30s"), "x").await;
     assert_eq!(put.json(201)["expires_in_ms"], 30_000);
     let get = client.get(PATH).await;
@@ -68,13 +66,12 @@ async fn raw_read_has_http_caching_headers() {
     assert_eq!(get.header("etag"), put.header("etag"));
     get.header("age").parse::<u64>().unwrap();
     assert_eq!(get.header("x-content-type-options"), "nosniff");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_html_and_svg_are_sandboxed() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     for (media_type, is_sandboxed) in [("text/html", true), ("image/svg+xml", true), ("text/plain", false)] {
         client.send("PUT", PATH, &[("Content-Type", media_type)], "<script>1</script>").await;
         let policy = client.get(PATH).await.headers.get("content-security-policy").cloned();
@@ -84,13 +81,12 @@ async fn stored_html_and_svg_are_sandboxed() {
             "{media_type}"
         );
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_contradict_their_type_are_refused() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     for body in ["", "{", "{}x"] {
         let reply = client.send("PUT", PATH, &[("Content-Type", "application/json")], body).await;
         reply.not_applied(422, "invalid-value");
@@ -100,5 +96,4 @@ async fn bodies_that_contradict_their_type_are_refused() {
         client.send("PUT", PATH, &[("Content-Type", media_type)], "x").await.not_applied(415, "media-type");
     }
     client.get(PATH).await.problem(404, "miss");
-    cluster.stop().await;
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, Namespace};
 
-const PATH: &str = "/v1/kv/default";
+const PATH: &str = "/v1/kv/$ns";
 
 async fn fill(client: &Client, names: &[String]) {
     for name in names {
@@ -55,8 +55,8 @@ async fn scan_returns_every_key_once_through_any_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plus_is_a_space_in_queries_but_not_in_paths() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     fill(client, &["user%20one", "user+one"].map(str::to_owned)).await;
     for (prefix, key) in [("user+one", "user one"), ("user%20one", "user one"), ("user%2Bone", "user+one")] {
         assert_eq!(
@@ -64,13 +64,12 @@ async fn plus_is_a_space_in_queries_but_not_in_paths() {
             BTreeSet::from([key.to_owned()])
         );
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scan_supports_prefixes_values_and_binary_keys() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let names = ["a:1", "a:2", "b:1", "%7Bt%7Dx", "%7Bt%7Dy"].map(str::to_owned);
     fill(client, &names).await;
     client.put(&format!("{PATH}/%ff"), r#"{"value_b64":"AP8=","ttl_ms":60000}"#).await.json(201);
@@ -84,13 +83,12 @@ async fn scan_supports_prefixes_values_and_binary_keys() {
     assert!((1..=60_000).contains(&odd["expires_in_ms"].as_u64().unwrap()));
     let (bare, _) = scan_all(client, "values=false&prefix=b").await;
     assert_eq!(bare, [json!({"key": "b:1"})]);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_scan_queries_are_rejected() {
-    let cluster = Cluster::single().await;
-    let client = cluster.client(0);
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
     let bad = [
         "limit=0",
         "limit=1001",
@@ -112,5 +110,4 @@ async fn invalid_scan_queries_are_rejected() {
         client.get(&format!("{PATH}?{query}")).await.problem(400, "bad-request");
     }
     client.get("/v1/kv/nowhere").await.problem(404, "unknown-namespace");
-    cluster.stop().await;
 }

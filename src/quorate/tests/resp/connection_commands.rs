@@ -1,6 +1,6 @@
 //! Per-connection commands: `HELLO`, `CLIENT`, `SELECT` and `INFO`.
 
-use crate::support::{Cluster, Redis, request};
+use crate::support::{Cluster, Namespace, Redis, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hello_selects_the_protocol_version() {
@@ -38,14 +38,13 @@ async fn hello_and_info_report_the_zone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_reply_off_and_skip_suppress_replies() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let script = ["CLIENT REPLY OFF", "SET a 1", "CLIENT REPLY SKIP", "INCR a", "CLIENT REPLY ON", "GET a"];
     redis.send(&script.map(request).concat()).await;
     assert_eq!((redis.read_reply().await, redis.read_reply().await), ("+OK".into(), "\"2\"".into()));
     redis.send(&["CLIENT REPLY SKIP", "INCR a", "INCR a"].map(request).concat()).await;
     assert_eq!(redis.read_reply().await, ":4");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,8 +72,8 @@ async fn clients_can_be_listed_and_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn consistency_level_is_per_connection() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     redis.call("SET a 1").await;
     assert_eq!(redis.call("CLIENT CONSISTENCY").await, "\"linearizable\"");
     for consistency in ["lease", "local", "linearizable"] {
@@ -82,7 +81,6 @@ async fn consistency_level_is_per_connection() {
         assert_eq!(redis.call("GET a").await, "\"1\"", "{consistency}");
     }
     assert_eq!(redis.call("CLIENT CONSISTENCY stale").await, "-ERR expected linearizable, lease or local");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

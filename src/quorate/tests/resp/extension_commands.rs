@@ -1,6 +1,6 @@
 //! Quorate's extension commands: fill leases, invalidation, idempotency keys and fenced locks.
 
-use crate::support::{Cluster, Redis, eventually, request};
+use crate::support::{Cluster, Namespace, Redis, eventually, request};
 
 async fn clients() -> (Cluster, Redis, Redis) {
     let cluster = Cluster::of(3).await;
@@ -210,8 +210,8 @@ async fn transactions_include_commands_that_do_not_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalidation_must_be_last_in_a_transaction() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     for later in ["SET k new", "GET k", "EVAL return 0"] {
         let replies = pipeline(&mut redis, &["MULTI", "CACHE.INVALIDATE PREFIX k", later, "EXEC"]).await;
         assert!(replies[2].starts_with("-ERR CACHE.INVALIDATE takes effect after"), "{replies:?}");
@@ -220,7 +220,6 @@ async fn invalidation_must_be_last_in_a_transaction() {
     let replies =
         pipeline(&mut redis, &["MULTI", "SET k old", "CACHE.INVALIDATE PREFIX k", "EXEC", "GET k"]).await;
     assert_eq!(replies[3..], ["[+OK, +OK]", "nil"]);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_redis_server::limits::BLOCKED_CLIENTS_ACTIVE_MAX;
 
-use crate::support::{Cluster, Redis, request};
+use crate::support::{Cluster, Namespace, Redis, request};
 
 /// Returns sorted elements that fill several pieces of a reply.
 fn elements() -> Vec<String> {
@@ -53,13 +53,13 @@ async fn heavy_reads_keep_their_pipeline_order_with_and_without_a_local_replica(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streamed_reply_is_unaffected_by_later_writes() {
-    let cluster = Cluster::single().await;
+    let namespace = Namespace::new().await;
     let elements = elements();
-    let mut writer = Redis::connect(cluster.servers[0].resp).await;
+    let mut writer = namespace.redis().await;
     for element in &elements {
         writer.call(&format!("RPUSH list {element}")).await;
     }
-    let mut reader = Redis::connect(cluster.servers[0].resp).await;
+    let mut reader = namespace.redis().await;
     reader.send(&request("LRANGE list 0 -1")).await;
     let expected = request(&elements.join(" "));
     assert_eq!(reader.read_exact(5).await, b"*20\r\n");
@@ -67,20 +67,19 @@ async fn streamed_reply_is_unaffected_by_later_writes() {
     assert_eq!(writer.call("DEL list").await, ":1");
     assert!(reader.read_exact(expected.len() - 5).await == expected[5..]);
     assert_eq!(reader.call("EXISTS list").await, ":0");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_client_in_a_long_queue_of_blocked_clients_gets_one_element() {
-    let cluster = Cluster::single().await;
+    let namespace = Namespace::new().await;
     let count = 3 * BLOCKED_CLIENTS_ACTIVE_MAX;
     let mut clients = Vec::new();
     for _ in 0..count {
-        let mut client = Redis::connect(cluster.servers[0].resp).await;
+        let mut client = namespace.redis().await;
         client.send(&request("BLPOP jobs 0")).await;
         clients.push(client);
     }
-    let mut producer = Redis::connect(cluster.servers[0].resp).await;
+    let mut producer = namespace.redis().await;
     assert_eq!(producer.call("BLPOP jobs 0.05").await, "nil", "a queued client still times out");
     let jobs: Vec<String> = (0..count).map(|number| number.to_string()).collect();
     assert_eq!(producer.call(&format!("RPUSH jobs {}", jobs.join(" "))).await, format!(":{count}"));
@@ -89,17 +88,16 @@ async fn every_client_in_a_long_queue_of_blocked_clients_gets_one_element() {
         replies.insert(client.read_reply().await);
     }
     assert_eq!(replies.len(), count);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_consumer_in_a_long_queue_learns_that_its_stream_was_deleted() {
-    let cluster = Cluster::single().await;
-    let mut admin = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut admin = namespace.redis().await;
     assert_eq!(admin.call("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
     let mut clients = Vec::new();
     for _ in 0..2 * BLOCKED_CLIENTS_ACTIVE_MAX {
-        let mut client = Redis::connect(cluster.servers[0].resp).await;
+        let mut client = namespace.redis().await;
         client.send(&request("XREADGROUP GROUP g c BLOCK 0 STREAMS s >")).await;
         clients.push(client);
     }
@@ -109,5 +107,4 @@ async fn every_consumer_in_a_long_queue_learns_that_its_stream_was_deleted() {
         let reply = client.read_reply().await;
         assert!(reply.starts_with('-'), "{reply}");
     }
-    cluster.stop().await;
 }

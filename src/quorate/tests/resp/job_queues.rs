@@ -2,7 +2,7 @@
 
 use quorate_test_resp::push_command;
 
-use crate::support::{Cluster, Redis, eventually, request};
+use crate::support::{Cluster, Namespace, Redis, eventually, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_in_a_pipeline_run_in_order_and_one_that_fails_changes_nothing() {
@@ -95,8 +95,8 @@ async fn keyspace_events_reach_subscribers_on_any_node() {
 /// Migration tools move keys with `DUMP` and `RESTORE`.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_sets_the_value_and_ttl() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     // `DUMP` of Redis 7 for a sorted set with a 1.5, b -inf and c 3.
     let dump = b"\x05\x03\x01c\0\0\0\0\0\0\x08@\x01a\0\0\0\0\0\0\xf8?\x01b\0\0\0\0\0\0\xf0\xff\n\0\x9a\xa2S%a\x0c\xea\xfb";
     let args: &[&[u8]] = &[b"RESTORE", b"z", b"60000", dump, b"REPLACE"];

@@ -1,6 +1,6 @@
 //! Pipelined `GET`s, on every node and with every consistency level.
 
-use crate::support::{Cluster, Redis, request};
+use crate::support::{Cluster, Namespace, Redis, request};
 
 /// Enough keys to cover every group.
 const KEYS: usize = 200;
@@ -46,8 +46,8 @@ async fn pipelined_gets_are_correct_on_every_node_and_consistency_level() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_between_gets_take_effect() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let long = format!("GET {}", "k".repeat(65_537));
     let script = [
         ("GET b", "nil"),
@@ -79,5 +79,4 @@ async fn commands_between_gets_take_effect() {
             assert!(reply.starts_with(expected), "{number}, {command}: {reply}");
         }
     }
-    cluster.stop().await;
 }

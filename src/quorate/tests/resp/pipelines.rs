@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::support::{Cluster, Redis, request};
+use crate::support::{Cluster, Namespace, Redis, request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replies_are_in_command_order() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let script = [
         ("SET a 1", "+OK"),
         ("INCR a", ":2"),
@@ -28,7 +28,6 @@ async fn replies_are_in_command_order() {
     for (command, expected) in script {
         assert_eq!(redis.read_reply().await, expected, "{command}");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,8 +46,8 @@ async fn pipelined_read_sees_the_preceding_write() {
         ("LCS a a", "\"#\""),
         ("GETDEL a", "\"#\""),
     ];
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     // Each read follows both a fast-path `SET` and a general one.
     let writes = ["SET a #", "SET a # GET"];
     let script = || (10..).zip(READS.iter().flat_map(|read| writes.map(|write| (write, read))));
@@ -59,7 +58,6 @@ async fn pipelined_read_sees_the_preceding_write() {
         redis.read_reply().await;
         assert_eq!(redis.read_reply().await, read.1.replace('#', &value.to_string()), "{write}, {}", read.0);
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,21 +77,19 @@ async fn deep_pipeline_completes_when_the_client_reads_late() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_exceeding_one_batch_all_get_replies() {
     const COUNT: usize = 80;
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let value = "v".repeat(1 << 20);
     assert_eq!(redis.call(&format!("SET large {value}")).await, "+OK");
     redis.send(&request("GET large").repeat(COUNT)).await;
     for i in 0..COUNT {
         assert_eq!(redis.read_reply().await.len(), value.len() + 2, "reply {i}");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn protocol_error_closes_only_its_connection() {
-    let cluster = Cluster::single().await;
-    let addr = cluster.servers[0].resp;
+    let namespace = Namespace::new().await;
     let long = [&b"GET "[..], &vec![b'x'; 100 << 10]].concat();
     let cases: [(&[u8], &str); 6] = [
         (b"*3000000000\r\n", "invalid multibulk length"),
@@ -104,41 +100,37 @@ async fn protocol_error_closes_only_its_connection() {
         (&long, "too big inline request"),
     ];
     for (bytes, text) in cases {
-        let mut redis = Redis::connect(addr).await;
+        let mut redis = namespace.redis().await;
         redis.send(bytes).await;
         let rest = String::from_utf8(redis.read_to_end().await).unwrap();
         let expected = format!("-ERR Protocol error: {text}\r\n");
         assert!(rest == expected || rest == format!("+PONG\r\n{expected}"), "{rest}");
     }
-    assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");
-    cluster.stop().await;
+    assert_eq!(namespace.redis().await.call("PING").await, "+PONG");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fragmented_command_runs_and_incomplete_one_does_not() {
-    let cluster = Cluster::single().await;
-    let addr = cluster.servers[0].resp;
-    let mut half = Redis::connect(addr).await;
+    let namespace = Namespace::new().await;
+    let mut half = namespace.redis().await;
     half.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nhal").await;
-    let mut slow = Redis::connect(addr).await;
+    let mut slow = namespace.redis().await;
     for byte in request("SET b whole") {
         slow.send(&[byte]).await;
     }
     assert_eq!(slow.read_reply().await, "+OK");
     drop(half);
     assert_eq!(slow.call("MGET a b").await, "[nil, \"whole\"]");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn values_are_binary_safe() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let value: Bytes = (0..100_000u32).map(|i| (i * 7) as u8).collect();
     redis.send(format!("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n${}\r\n", value.len()).as_bytes()).await;
     redis.send(&value).await;
     redis.send(b"\r\n").await;
     assert_eq!(redis.read_reply().await, "+OK");
     assert_eq!(redis.call("GET b").await, format!("\"{}\"", value.escape_ascii()));
-    cluster.stop().await;
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_base::key::Key;
 
-use crate::support::{AuthCluster, Cluster, Redis, eventually};
+use crate::support::{AuthCluster, Cluster, Namespace, Redis, eventually};
 
 async fn eval(redis: &mut Redis, script: &str) -> String {
     redis.call_args(&["EVAL", script, "0"]).await
@@ -21,8 +21,8 @@ async fn exec(redis: &mut Redis, commands: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_reflect_earlier_writes_of_the_transaction() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     redis.call("MSET old 1 kept 1").await;
     let commands =
         ["DEL old", "SADD new x", "KEYS o*", "KEYS n*", "KEYS k*", "DBSIZE", "DEL kept", "RANDOMKEY"];
@@ -35,13 +35,12 @@ async fn listings_reflect_earlier_writes_of_the_transaction() {
         until cursor == '0'
         return {count, #redis.call('KEYS', '*')}";
     assert_eq!(eval(&mut redis, script).await, "[:20, :21]");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flush_takes_effect_at_its_position_or_not_at_all() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     redis.call("SET old 1").await;
     assert!(eval(&mut redis, "redis.call('FLUSHALL') error('no')").await.starts_with("-ERR user_script"));
     redis.call("WATCH old").await;
@@ -50,7 +49,6 @@ async fn flush_takes_effect_at_its_position_or_not_at_all() {
     assert_eq!(redis.call("GET old").await, r#""2""#);
     assert_eq!(exec(&mut redis, &["SET a 1", "FLUSHDB", "SET b 1"]).await, "[+OK, +OK, +OK]");
     assert_eq!(redis.call("KEYS *").await, r#"["b"]"#);
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

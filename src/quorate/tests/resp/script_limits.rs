@@ -1,6 +1,6 @@
 //! Time and memory limits of Lua scripts, and sandbox restrictions.
 
-use crate::support::{Cluster, Redis};
+use crate::support::{Cluster, Namespace, Redis};
 
 const REPLY_TOO_LARGE: &str = "reply exceeds the limit of 68157440 bytes";
 const WRITES_TOO_LARGE: &str = "-ERR writes and messages exceed the limit of 68157440 bytes";
@@ -216,10 +216,9 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_read_keys_with_the_largest_ttl() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     assert_eq!(redis.call("SET k v PX 4611686018427387904").await, "+OK");
     assert_eq!(redis.call_args(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]).await, "\"v\"");
     assert!(redis.call("XREADGROUP GROUP g c STREAMS k >").await.starts_with("-WRONGTYPE"));
-    cluster.stop().await;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_base::key::Key;
 
-use crate::support::{Cluster, Redis, eventually};
+use crate::support::{Cluster, Namespace, Redis, eventually};
 
 /// Runs a script with these keys and arguments.
 async fn eval(redis: &mut Redis, script: &str, keys: &[&str], arguments: &[&str]) -> String {
@@ -14,8 +14,8 @@ async fn eval(redis: &mut Redis, script: &str, keys: &[&str], arguments: &[&str]
 
 #[tokio::test(flavor = "multi_thread")]
 async fn script_replies_match_redis() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let cases = [
         ("return 1", ":1"),
         ("return 3.99", ":3"),
@@ -48,7 +48,6 @@ async fn script_replies_match_redis() {
     for (script, expected) in cases {
         assert_eq!(eval(&mut redis, script, &["a", "b"], &["c", "d"]).await, expected, "{script}");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -307,12 +306,11 @@ async fn hostile_scripts_fail_without_affecting_the_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resp3_set_reply_becomes_a_set_table() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     let script =
         "redis.call('sadd', KEYS[1], 'a') redis.setresp(3) return redis.call('smembers', KEYS[1]).set.a";
     assert_eq!(eval(&mut redis, script, &["s"], &[]).await, ":1");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

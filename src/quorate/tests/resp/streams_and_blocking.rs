@@ -1,6 +1,6 @@
 //! Consumer groups, `SMOVE`, and blocked clients that leave.
 
-use crate::support::{Cluster, Redis, Server, eventually, request};
+use crate::support::{Cluster, Namespace, Redis, Server, eventually, request};
 
 /// Returns the number of entries in the logs of the data groups.
 async fn log_entries(server: &Server) -> u64 {
@@ -70,8 +70,8 @@ async fn failed_xreadgroup_and_smove_change_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moving_the_only_element_within_a_key_keeps_the_ttl() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     for (key, add, commands) in [
         ("l", "RPUSH", &["LMOVE l l LEFT RIGHT"][..]),
         ("l", "RPUSH", &["LMOVE l l LEFT LEFT"][..]),

@@ -1,6 +1,6 @@
 //! `MULTI`, `EXEC` and `WATCH` with concurrent connections.
 
-use crate::support::{Cluster, Redis};
+use crate::support::{Cluster, Namespace, Redis};
 
 #[track_caller]
 fn queued(reply: String) {
@@ -9,8 +9,8 @@ fn queued(reply: String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_returns_replies_in_command_order() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     assert_eq!(redis.call("MULTI").await, "+OK");
     for command in [
         "SET {t}a 1",
@@ -29,15 +29,13 @@ async fn exec_returns_replies_in_command_order() {
     let expected = "[+OK, :2, \"2\", \"2\", :0, +PONG, :1, [\"9\", nil], :2, -ERR value is not an integer or out of range]";
     assert_eq!(redis.call("EXEC").await, expected);
     assert_eq!(redis.call("EXEC").await, "-ERR EXEC without MULTI");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_to_a_watched_key_aborts_the_transaction() {
-    let cluster = Cluster::single().await;
-    let addr = cluster.servers[0].resp;
-    let mut one = Redis::connect(addr).await;
-    let mut two = Redis::connect(addr).await;
+    let namespace = Namespace::new().await;
+    let mut one = namespace.redis().await;
+    let mut two = namespace.redis().await;
     // The other client's command, and whether the transaction should commit.
     let cases = [
         ("PING", true),
@@ -60,7 +58,6 @@ async fn change_to_a_watched_key_aborts_the_transaction() {
         assert_eq!(one.call("EXEC").await, expected, "{between}");
         assert_eq!(one.call("GET {w}k").await == "\"mine\"", commits, "{between}");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,8 +142,8 @@ async fn add(addr: std::net::SocketAddr, times: usize) {
 /// `EXEC` must return one reply that contains a reply for each command.
 #[tokio::test(flavor = "multi_thread")]
 async fn client_reply_is_rejected_inside_a_transaction() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     for how in ["OFF", "SKIP", "ON"] {
         redis.call("MULTI").await;
         let refused = redis.call(&format!("CLIENT REPLY {how}")).await;
@@ -155,7 +152,6 @@ async fn client_reply_is_rejected_inside_a_transaction() {
         assert!(redis.call("EXEC").await.starts_with("-EXECABORT"));
         assert_eq!(redis.call("PING").await, "+PONG");
     }
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,26 +202,24 @@ async fn invalid_subcommand_aborts_the_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exec_with_arguments_ends_the_transaction() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     assert_eq!(redis.call("MULTI").await, "+OK");
     queued(redis.call("SET k 1").await);
     let aborted = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
     assert_eq!(redis.call("EXEC x").await, aborted);
     assert_eq!(redis.call("EXISTS k").await, ":0");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_do_not_count_towards_the_size_of_a_transaction() {
-    let cluster = Cluster::single().await;
-    let mut redis = Redis::connect(cluster.servers[0].resp).await;
+    let namespace = Namespace::new().await;
+    let mut redis = namespace.redis().await;
     redis.call("MULTI").await;
     for _ in 0..100 {
         queued(redis.call("GET missing").await);
     }
     assert_eq!(redis.call("EXEC").await, format!("[{}]", ["nil"; 100].join(", ")));
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,8 @@ use tokio::net::TcpStream;
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     addr: SocketAddr,
+    /// The name that replaces `$ns` in a path.
+    namespace: String,
     http: hyper_util::client::legacy::Client<HttpConnector, Body>,
 }
 
@@ -30,7 +32,11 @@ pub(crate) struct HttpResponse {
 impl Client {
     pub(crate) fn new(addr: SocketAddr) -> Self {
         let http = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build_http();
-        Self { addr, http }
+        Self { addr, namespace: "default".to_owned(), http }
+    }
+
+    pub(crate) fn in_namespace(self, name: &str) -> Self {
+        Self { namespace: name.to_owned(), ..self }
     }
 
     /// Sends a request and reads the whole response.
@@ -43,7 +49,7 @@ impl Client {
     ) -> HttpResponse {
         let mut request = Request::builder()
             .method(Method::from_bytes(method.as_bytes()).unwrap())
-            .uri(format!("http://{}{path}", self.addr));
+            .uri(format!("http://{}{}", self.addr, path.replace("$ns", &self.namespace)));
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
