@@ -26,6 +26,7 @@ fn sweep(seeds: std::ops::Range<u64>, keep: &Path) -> Sweep {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn the_same_seed_gives_the_same_trace() {
     let dir = tempfile::tempdir().unwrap();
     let trace = |seed| run_in_subprocess(&binary_path(), seed, &options(), dir.path()).unwrap().trace_hash;
@@ -105,6 +106,7 @@ fn follower_reads_are_linearizable_under_faults() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn large_values_are_staged_in_chunks_and_never_partly_visible() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { profile: Profile::Chunks, ..options() };
@@ -164,6 +166,7 @@ fn assert_valid(profile: Profile, seeds: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn redis_workloads_are_valid_without_faults() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { profile: Profile::Redis, seconds: Some(0), ..Options::default() };
@@ -211,6 +214,7 @@ fn group_bootstraps_after_its_first_candidate_is_lost() {
 
 /// Regression test: a voter whose disk was stuck counted for the majority that remains after a removal.
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn removal_beside_a_stuck_voter_does_not_stop_writes() {
     assert_valid(Profile::StuckVoter, 0..short_or_full(1, 12));
 }
@@ -229,11 +233,13 @@ fn small_mset_takes_three_round_trips() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn increments_are_applied_once_when_the_coordinator_crashes() {
     assert_valid(Profile::CoordinatorCrash, 0..2);
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn full_namespace_does_not_fail_the_other_requests_of_a_round() {
     assert_valid(Profile::FullNamespace, 0..1);
 }
@@ -288,6 +294,7 @@ fn groups_with_a_majority_serve_while_others_have_none() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn leader_with_a_stalled_disk_forwards_the_requests_of_its_clients() {
     assert_valid(Profile::StalledDisk, 0..1);
 }

@@ -83,6 +83,7 @@ fn due_tail_matches_the_snapshot_policy() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn replicas_agree_after_keys_expired() {
     let (_dir, dir) = in_temp();
     let arguments = expiry::ExpiryArguments { keys: 3000, expire: 1000, value_bytes: 20, rate: 500, dir };

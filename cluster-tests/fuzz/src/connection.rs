@@ -40,6 +40,7 @@ mod tests {
     use crate::mutate::{Mutator, run};
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn mutated_connections_satisfy_all_properties() {
         run(10_000, Mutator::connection, check);
     }

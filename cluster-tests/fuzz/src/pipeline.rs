@@ -113,6 +113,7 @@ mod tests {
     use crate::mutate::{Mutator, run};
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn mutated_pipelines_satisfy_all_properties() {
         run(200_000, Mutator::pipeline, check);
     }

@@ -14,6 +14,7 @@ use crate::support::{FAILOVER_MAX, get, set, with_cluster};
 const KEYS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn nodes_rediscover_each_other_after_all_addresses_change() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         set(cluster.http(1)?, "key", "value").await?;

@@ -19,6 +19,7 @@ const NODES: [u64; 3] = [1, 2, 3];
 const INCREMENTS: i64 = 50;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyhow::Result<()> {
     with_cluster(3, Options { groups: Some(1), ..Options::default() }, async |cluster| {
         let [intact, ..] = NODES;

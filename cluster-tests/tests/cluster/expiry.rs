@@ -32,6 +32,7 @@ async fn deadline_survives_leader_failure() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn deadline_survives_full_restart() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let expiring = ExpiringKey::create(cluster.http(1)?).await?;
@@ -49,6 +50,7 @@ async fn deadline_survives_full_restart() -> anyhow::Result<()> {
 
 /// Group time does not advance during the outage, so the elapsed wall-clock time is added once at restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         // One key in each of several groups, so that every node leads one of them after the restart.

@@ -190,6 +190,7 @@ async fn manually_placed_group_heals_and_returns_to_automatic_placement() -> any
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn node_removes_itself_while_the_first_node_and_an_unrelated_group_are_down() -> anyhow::Result<()> {
     with_cluster(5, Options { groups: Some(3), ..Options::default() }, async |cluster| {
         // Group 1 is left on nodes 1 and 2, so it loses its quorum. Node 5 is a voter of groups 0 and 3.

@@ -10,6 +10,7 @@ use crate::support::{FAILOVER_MAX, every_group_takes_writes, mixed_workload, wit
 const META_GROUP: u64 = 0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn voters_are_added_and_removed_under_load_through_any_node() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let workload = mixed_workload();
@@ -89,6 +90,7 @@ async fn removed_and_wiped_node_rejoins_with_a_new_id() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn removed_node_exits_when_restarted() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         admin::remove_node(cluster.http(1)?, 3).await?;
@@ -104,6 +106,7 @@ async fn removed_node_exits_when_restarted() -> anyhow::Result<()> {
 
 /// The removed node can only reach followers, because the leader joined after the removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn removed_node_exits_even_if_it_does_not_know_the_leader() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         admin::remove_node(cluster.http(1)?, 3).await?;

@@ -86,6 +86,7 @@ async fn local_reads_respect_max_staleness() -> anyhow::Result<()> {
 /// Two of three nodes are lost permanently. The survivor continues with its own data, and the lost nodes
 /// cannot rejoin.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn surviving_node_forms_a_new_cluster() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();

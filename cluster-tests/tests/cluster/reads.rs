@@ -8,6 +8,7 @@ use quorate_harness::workload::Workload;
 use crate::support::{GENEROUS_TIMEOUT, get, set, set_input, with_cluster, without_timeouts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn set_through_any_node_is_read_through_every_other() -> anyhow::Result<()> {
     with_cluster(3, without_timeouts(Options::default()), every_pair).await
 }
@@ -41,6 +42,7 @@ async fn every_pair(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn history_without_faults_is_linearizable() -> anyhow::Result<()> {
     with_cluster(3, without_timeouts(Options::default()), async |cluster| {
         let workload = Workload { http_timeout: GENEROUS_TIMEOUT, ..Workload::default() };

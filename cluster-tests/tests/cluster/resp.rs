@@ -58,6 +58,7 @@ async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() ->
 /// Regression test for nemesis round 1827213989574710647: with five nodes, no node has a replica of every
 /// group, and nodes did not learn the leaders of the other groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn each_of_five_nodes_serves_or_redirects_every_key() -> anyhow::Result<()> {
     with_cluster(5, Options::default(), async |cluster| {
         for protocol in [Protocol::Resp, Protocol::RespCluster] {

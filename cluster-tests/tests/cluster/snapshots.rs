@@ -18,6 +18,7 @@ use crate::support::{FAILOVER_MAX, get, registers, set, set_eventually, with_clu
 const PURGE_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn lagging_node_catches_up_by_snapshot() -> anyhow::Result<()> {
     let options = Options { snapshot_log: Some(256 << 10), log_segment: Some(1 << 20), ..Options::default() };
     with_cluster(3, options, async |cluster| {

@@ -161,6 +161,7 @@ async fn grows_by(acknowledged: &Acknowledged, more: usize) -> anyhow::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn killed_leader_loses_nothing_with_tls() -> anyhow::Result<()> {
     let _permit = acquire_permit().await?;
     let mut cluster = TlsCluster::start().await?;

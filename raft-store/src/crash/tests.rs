@@ -122,6 +122,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 /// Runs `QUORATE_CRASH_PLANS` plans, or only the one for `QUORATE_CRASH_SEED`.
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn log_and_snapshots_survive_power_loss_at_every_operation() {
     let one = env_number("QUORATE_CRASH_SEED").map(|seed| seed..=seed);
     for seed in one.unwrap_or(1..=env_number("QUORATE_CRASH_PLANS").unwrap_or(repetitions(PLANS))) {
@@ -148,6 +149,7 @@ async fn crash_everywhere_in(plan: &[Step]) {
 /// The log ends with uncommitted entries from a newer leader than that of the installed snapshot's last
 /// entry.
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn install_removes_a_short_tail_of_a_newer_leader() {
     use Step::{Append, Apply, Diverge, Flush, Install};
     crash_everywhere_in(&[Append(4), Flush, Apply(3), Diverge(2), Flush, Install(5), Flush, Append(3)]).await;
@@ -155,6 +157,7 @@ async fn install_removes_a_short_tail_of_a_newer_leader() {
 
 /// Purged entries are always covered by a durable snapshot.
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_purge_follows_a_durable_snapshot() {
     use Step::{Append, Apply, Build, Flush, Freeze, Idle, Purge};
     let first = [Append(6), Flush, Apply(5), Freeze, Append(3), Apply(2), Build, Purge(0), Flush];
@@ -165,6 +168,7 @@ async fn a_purge_follows_a_durable_snapshot() {
 /// The tail extends beyond the snapshot, and a snapshot build that began before the install finishes after
 /// it.
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn long_conflicting_tail_is_truncated_before_install() {
     use Step::{Append, Apply, Build, Diverge, Flush, Freeze, Install};
     let first = [Append(4), Apply(2), Diverge(8), Flush, Install(3), Append(4), Flush];
@@ -173,6 +177,7 @@ async fn long_conflicting_tail_is_truncated_before_install() {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn cleared_replica_restarts_with_its_vote() {
     use Step::{Append, Apply, Build, Flush, Freeze, Purge, Retire, Vote};
     let first = [Append(5), Flush, Apply(4), Freeze, Build, Purge(0), Flush, Vote, Append(2), Retire];

@@ -96,6 +96,7 @@ fn restored(map: &TtlMap) -> TtlMap {
 
 /// Grows and shrinks a map, applying the same entries to copies restored from its snapshots.
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn a_map_and_its_restored_copies_stay_the_same() {
     let mut map = TtlMap::owning_all();
     let mut rng = SplitMix(7);

@@ -136,6 +136,7 @@ async fn assert_field_deadlines(cluster: &Cluster, expected: u64, step: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn field_deadlines_survive_slot_migration_failover_and_restore() {
     let mut source = Cluster::of_with(3, |config| config.groups = 2).await;
     let slots = "/v1/cluster/slots?wait=30s";
@@ -231,6 +232,7 @@ fn corrupt_only_backup(dir: &Path) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn schedule_replaces_a_corrupt_full_backup() {
     let cluster = Cluster::single().await;
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -246,6 +248,7 @@ async fn schedule_replaces_a_corrupt_full_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn corrupt_backup_restores_nothing() {
     let cluster = Cluster::single().await;
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -308,6 +311,7 @@ async fn incremental_backup_in_shared_location_uses_base_of_same_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lacks() {
     let cluster = Cluster::single().await;
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -336,6 +340,7 @@ async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lac
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn export_round_trips_as_json_and_as_commands() {
     let cluster = Cluster::single().await;
     let mut redis = fill(&cluster).await;

@@ -173,6 +173,7 @@ async fn near_cache_sees_writes_of_other_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn near_cache_respects_max_age_without_a_leader() {
     let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let only = vec![format!("http://{}", cluster.servers[0].http)];

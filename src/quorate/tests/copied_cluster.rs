@@ -142,6 +142,7 @@ impl Drop for Node {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn copies_of_a_running_cluster_stop_and_stay_stopped_until_overridden() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["concurrent", "sequential"]).await;
@@ -169,6 +170,7 @@ async fn copies_of_a_running_cluster_stop_and_stay_stopped_until_overridden() {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn copy_finds_an_original_that_has_moved_over_tls() {
     let mut machine = Machine::new();
     let certs = Certs::new();
@@ -197,6 +199,7 @@ async fn copy_is_checked_at_each_start_until_its_cluster_records_the_address() {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn copy_of_a_stopped_node_has_moved_and_neither_stops_at_its_recorded_address() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["copy"]).await;

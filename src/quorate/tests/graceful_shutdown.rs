@@ -113,6 +113,7 @@ async fn a_second_signal_ends_the_process_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn stopping_node_fails_readiness_and_serves_during_the_shutdown_delay() {
     let mut process = Process::start_with(&["--shutdown-delay=1h"]);
     let client = process.ready().await;

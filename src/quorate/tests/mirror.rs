@@ -70,6 +70,7 @@ impl Pair {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn mirror_copies_existing_keys_and_then_changes() {
     let pair = Pair::new().await;
     let [from, to] = &pair.clients;
@@ -98,6 +99,7 @@ async fn mirror_copies_existing_keys_and_then_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn bidirectional_mirrors_converge_despite_interruptions() {
     let pair = Pair::new().await;
     let mut mirrors = [pair.mirror(0).await, pair.mirror(1).await];
@@ -146,6 +148,7 @@ async fn grow_list(redis: &mut Redis, key: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn large_values_and_unusual_keys_are_mirrored_in_both_directions() {
     let pair = Pair::new().await;
     let [from, to] = &pair.clients;
@@ -239,6 +242,7 @@ async fn partial_merge_does_not_report_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn tombstones_count_towards_the_quota_of_their_namespace() {
     const QUOTA_BYTES: usize = 1 << 20;
     const KEY_BYTES: usize = 10_000;

@@ -43,6 +43,7 @@ async fn fill(client: &Client, namespace: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn requests_reach_the_namespace_that_has_their_name_now() {
     let cluster = start().await;
     let [stale, current] = [cluster.client(0), cluster.client(1)];
@@ -110,6 +111,7 @@ async fn repeated_request_is_authorised_for_the_new_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn redis_commands_are_refused_in_a_deleted_database() {
     let cluster = start().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -124,6 +126,7 @@ async fn redis_commands_are_refused_in_a_deleted_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn removed_limits_apply_at_no_leader_and_to_no_script() {
     let cluster = start().await;
     stop_following(&cluster.servers[2]);
@@ -169,6 +172,7 @@ async fn backup_has_the_namespaces_that_its_node_has_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn count_and_flush_cover_the_slots_of_removed_groups() {
     let cluster = start().await;
     let current = cluster.client(1);

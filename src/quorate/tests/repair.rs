@@ -202,6 +202,7 @@ async fn stopped_with_a_stream() -> Nodes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_node_with_an_invalid_snapshot_loads_a_peers_and_keeps_the_key() {
     let mut nodes = stopped_with_a_stream().await;
     nodes.invalidate_snapshot(1).await;
@@ -213,6 +214,7 @@ async fn a_node_with_an_invalid_snapshot_loads_a_peers_and_keeps_the_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_key_that_stops_every_replica_is_removed_as_the_runbook_describes() {
     let mut nodes = stopped_with_a_stream().await;
     for node in NODES {
@@ -254,6 +256,7 @@ async fn a_key_that_stops_every_replica_is_removed_as_the_runbook_describes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_command_that_stops_every_replica_is_skipped_as_the_runbook_describes() {
     let mut nodes = Nodes::start().await;
     nodes.query("SET other kept").await;

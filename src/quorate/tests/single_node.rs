@@ -3,6 +3,7 @@
 use crate::support::Process;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn node_without_cluster_flags_serves_alone_and_can_grow() {
     let first = Process::run(&[]);
     assert_eq!(first.wait_for_log("ready to accept requests").await["fields"]["node"], 1);

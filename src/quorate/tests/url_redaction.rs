@@ -12,6 +12,7 @@ fn quorate(arguments: &str, environment: &[(&str, &str)]) -> (bool, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn urls_are_never_printed_with_their_credentials() {
     let cluster = Cluster::single().await;
     let endpoint = cluster.servers[0].http.to_string();

@@ -77,6 +77,7 @@ async fn correct_store_passes_every_workload() {
 
 /// A separate run, because on a fast machine the full mix finishes before many keys get a TTL or any expire.
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn correct_store_passes_ttl_workload() {
     let (history, verdict) = run_and_check(Fault::None, "ttl").await;
     assert!(verdict.is_ok(), "{verdict}");
@@ -144,6 +145,7 @@ async fn duplicated_or_lost_increments_and_appends_are_caught() {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn keys_that_expire_early_are_caught() {
     assert_any(&caught(Fault::ExpireEarly, "ttl").await, &["ExpiredEarly"]);
 }

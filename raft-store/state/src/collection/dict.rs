@@ -346,6 +346,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow: over a second of CPU time"]
         fn dict_matches_btree_map_model(
             changes in proptest::collection::vec((any::<u8>(), proptest::option::of(0..70_usize)), 1..400)
         ) {

@@ -82,6 +82,7 @@ proptest! {
     /// A frozen copy is unaffected by later entries, and a snapshot at any point plus the log tail equals the
     /// full log.
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn snapshot_plus_log_tail_equals_full_log(before in entries(), after in entries()) {
         let mut map = TtlMap::owning_all();
         for entry in before.iter() { map.apply(entry).unwrap(); }

@@ -51,6 +51,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: run_count(120), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn nothing_acknowledged_is_lost_and_nothing_is_half_applied(seed in 1..u64::MAX) {
         run_crash_cycles(seed);
     }

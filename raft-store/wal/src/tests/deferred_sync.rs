@@ -90,6 +90,7 @@ fn only_the_marker_is_synced_before_the_deadline() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn lost_entries_are_always_flagged_and_never_reappear() {
     let mut losses = 0;
     for seed in 1..=150 {

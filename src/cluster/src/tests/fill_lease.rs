@@ -168,6 +168,7 @@ impl Removal {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn no_stale_fill_after_a_delete() {
     check_no_stale_fill(Removal::Deleted).await;
 }

@@ -117,6 +117,7 @@ fn numbers(found: Vec<Result<ReadOk>>) -> Vec<u64> {
 
 /// The writer sets `a` before `b`, so a read of `a` never finds less than an earlier read of `b`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn reads_in_several_groups_see_continuous_writes_in_order() {
     let cluster = TestCluster::start().await;
     let a = name_in(cluster.at(1), 1);

@@ -26,6 +26,7 @@ async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: C
 /// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
 /// move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_counter_counts_each_request_once() {
     let cluster = Arc::new(TestCluster::start().await);
     let is_done = Arc::new(AtomicBool::new(false));

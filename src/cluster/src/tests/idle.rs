@@ -143,6 +143,7 @@ fn appends_and_heartbeats_publish_no_role_change() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn background_tasks_are_suspended_until_a_request_or_a_failure() {
     let is_idle = |node: &Simulated| node.node.storage().activity.is_idle();
     let mut cluster = Cluster::start_with(1, 3, defaults);

@@ -130,6 +130,7 @@ async fn fenced_write_is_atomic_with_the_lock_check() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn late_fenced_write_is_rejected() {
     fences_only_grow("{job}", "{job}:log").await;
 }

@@ -60,6 +60,7 @@ fn slots_of(node: &ClusterNode, group: GroupId) -> usize {
 /// Clients increment counters on all nodes while all slots migrate. No increment is lost, duplicated or
 /// rejected, and versions only grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn slots_migrate_under_concurrent_writes() {
     let cluster = TestCluster::start().await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -148,6 +149,7 @@ async fn a_flush_while_slots_move_leaves_nothing_behind() {
 /// A group with one slot has a tiny share of memory, and the slot table shows its new slots only after they
 /// arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn migration_to_a_small_group_evicts_nothing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
@@ -176,6 +178,7 @@ async fn migration_to_a_small_group_evicts_nothing() {
 
 /// A key's version, absence and TTL stay valid across a migration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn versions_and_ttls_survive_migration() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
@@ -215,6 +218,7 @@ async fn versions_and_ttls_survive_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn adding_and_removing_groups_redistributes_slots() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(2);

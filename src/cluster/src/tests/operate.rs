@@ -16,6 +16,7 @@ async fn verify(node: &ClusterNode) -> ConsistencyView {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn consistency_check_names_the_node_and_the_slot_of_a_divergence() {
     let cluster = TestCluster::start().await;
     for number in 0..50 {

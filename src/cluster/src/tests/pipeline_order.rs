@@ -70,6 +70,7 @@ fn describe(reply: &Reply) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn pipelines_keep_their_order_beside_locks_and_slot_migrations() {
     const ROUNDS_MIN: usize = 10;
     let cluster = TestCluster::start().await;

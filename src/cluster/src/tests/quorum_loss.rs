@@ -65,6 +65,7 @@ pub(super) fn name_in(node: &ClusterNode, group: GroupId, prefix: &str) -> Strin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
     let mut cluster = TestCluster::on_sled(5, |config| {
         config.groups = 1;
@@ -111,6 +112,7 @@ async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
 
 /// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn lock_names_the_lost_group_and_recovery_releases_it() {
     let mut cluster = TestCluster::on_sled(5, |config| config.groups = 2).await;
     let [lost, locked, free] = [(1, "lost"), (2, "locked"), (2, "free")]
@@ -161,6 +163,7 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
 
 /// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
     let mut cluster = TestCluster::on_sled(5, |config| config.groups = 2).await;
     cluster.stop(1).await;

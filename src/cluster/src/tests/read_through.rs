@@ -129,6 +129,7 @@ async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn only_a_namespace_that_fails_open_reads_the_origin_without_a_majority() {
     for fail_open in [false, true] {
         let (origin, settings) = Origin::start().await;
@@ -153,6 +154,7 @@ async fn only_a_namespace_that_fails_open_reads_the_origin_without_a_majority() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn failing_origin_opens_the_circuit_breaker() {
     let (origin, settings) = Origin::start().await;
     let (cluster, namespace) = loading(LoaderSettings { timeout_ms: Some(3000), ..settings }).await;

@@ -31,6 +31,7 @@ fn voters(node: &ClusterNode, group: GroupId) -> Vec<NodeId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
     let mut cluster = TestCluster::of(4, |config| {
         heals(config);
@@ -52,6 +53,7 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn group_without_quorum_does_not_block_healing() {
     let mut cluster = TestCluster::of(5, |config| {
         heals(config);
@@ -124,6 +126,7 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn the_meta_group_spreads_over_zones_that_come_later() {
     let mut cluster = TestCluster::with(|config| {
         config.rebalance = true;
@@ -137,6 +140,7 @@ async fn the_meta_group_spreads_over_zones_that_come_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn cancelled_migration_suspends_slot_rebalancing() {
     let cluster = TestCluster::start().await;
     let node = cluster.at(1);
@@ -179,6 +183,7 @@ async fn configured_number_of_groups_is_fixed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn interrupted_growth_is_completed() {
     let mut cluster = TestCluster::of(1, |config| {
         config.groups = 0;

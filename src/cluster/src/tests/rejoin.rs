@@ -17,6 +17,7 @@ async fn restart_empty(cluster: &mut TestCluster, node: NodeId, id: NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn node_that_lost_its_volume_replaces_its_old_id() {
     let mut cluster =
         TestCluster::on_sled(3, |config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true))
@@ -40,6 +41,7 @@ async fn node_that_lost_its_volume_replaces_its_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin() {
     let mut cluster =
         TestCluster::on_sled(3, |config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true))

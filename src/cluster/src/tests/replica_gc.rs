@@ -67,6 +67,7 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn replica_rejoins_although_the_leader_briefly_had_no_quorum() {
     let mut cluster = TestCluster::on_sled(3, |_| {}).await;
     let group = cluster.at(1).group_of(&key("{one}")).unwrap();

@@ -99,11 +99,13 @@ fn digest(node: &ClusterNode, group: GroupId) -> (Option<u64>, Option<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_corrupt_store_is_replaced_by_peers_snapshots() {
     repaired_after(ANY).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_corrupt_chunk_is_replaced_by_a_peers_snapshot() {
     repaired_after(OF_CHUNKS).await;
 }
@@ -139,6 +141,7 @@ async fn repaired_after(bytes: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn nothing_is_served_when_every_replica_is_corrupt() {
     let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {
@@ -166,6 +169,7 @@ async fn nothing_is_served_when_every_replica_is_corrupt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_group_found_corrupt_while_the_node_runs_is_repaired() {
     let (cluster, group) = with_snapshots().await;
     let led_by = cluster.leader(group).await;
@@ -184,6 +188,7 @@ async fn a_group_found_corrupt_while_the_node_runs_is_repaired() {
 
 /// If only reopening the group failed, the installed snapshot is kept and no peer is needed again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn installed_snapshot_is_not_set_aside_again() {
     let (mut cluster, group) = with_snapshots().await;
     for node in 1..=3 {

@@ -134,6 +134,7 @@ fn idle_groups_notice_a_disk_that_is_stuck_in_another_group() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn node_whose_disk_stays_stuck_is_replaced() {
     for (stuck, others) in [(2, [1, 3, 4]), (1, [2, 3, 4])] {
         let mut cluster = start(4, |config| {

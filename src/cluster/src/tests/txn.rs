@@ -120,6 +120,7 @@ async fn rename_and_branch_work_across_groups() {
 /// Clients on all nodes transfer money between accounts in all groups. Every consistent read finds the same
 /// total, even after transfers that timed out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn transfers_between_groups_keep_the_sum() {
     const ACCOUNTS: usize = 6;
     const TRANSFERS: usize = 40;

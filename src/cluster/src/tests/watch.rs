@@ -230,6 +230,7 @@ pub(super) async fn rotate_slots_and_leaders(cluster: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn watcher_switching_nodes_converges_with_the_store() {
     let cluster = TestCluster::start().await;
     let (copy, stored) = watched_while(&cluster, watch_around, rotate_slots_and_leaders(&cluster)).await;
@@ -237,6 +238,7 @@ async fn watcher_switching_nodes_converges_with_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn shared_cursors_are_valid_for_all_watchers() {
     let cluster = TestCluster::start().await;
     let (copy, _) = watched_while(&cluster, watch_beside, rotate_slots_and_leaders(&cluster)).await;

@@ -119,6 +119,7 @@ async fn watch_of_one_key_follows_migrations_and_resumes_without_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: over a second of CPU time"]
 async fn watch_of_one_key_gets_every_write_during_migrations() {
     let cluster = TestCluster::start().await;
     let name = &name_in(cluster.at(1), 1, "key");

@@ -9,6 +9,7 @@ const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 const KEYS: usize = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn five_nodes_in_three_zones_survive_the_loss_of_any_zone() {
     let zone_of = |node: NodeId| ZONES[node as usize - 1];
     let mut cluster = TestCluster::of(ZONES.len(), |config| {

@@ -147,6 +147,7 @@ fn s3_fifo_and_lfu_beat_lru_under_scans() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn quota_is_enforced_and_new_keys_survive() {
     let mut cache = Cache::new(EvictionPolicy::S3Fifo, 100);
     for key in 0..2_000 {

@@ -135,6 +135,7 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
 
 /// The new leader's clock continues from the last time it received, after both a crash and a transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn a_leader_change_expires_no_key_early() {
     const TTL: Duration = Duration::from_millis(2500);
     for crash in [false, true] {

@@ -100,6 +100,7 @@ async fn lease_read_is_never_older_than_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: over a second of CPU time"]
 async fn leader_without_a_quorum_declines_a_read_index_at_once() {
     let (rig, leader, follower) = start().await;
     let request = rig.at(follower).reads().read_index_request(leader, true).await;

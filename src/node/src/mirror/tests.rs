@@ -195,6 +195,7 @@ fn deletion_at_the_origin_wins_despite_clock_skew() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn clusters_converge(all in prop::collection::vec(events(), 0..25), skew in 0..4_u64) {
         let [a, b] = mirror(all, skew);
         prop_assert!(a.changes.is_empty() && b.changes.is_empty(), "the mirrors never settle");

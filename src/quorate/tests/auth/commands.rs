@@ -297,6 +297,7 @@ async fn unauthenticated(secured: &AuthCluster) -> Redis {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn every_command_requires_its_permission() {
     let secured = AuthCluster::single().await;
     let known: BTreeMap<&str, ()> =

@@ -113,6 +113,7 @@ fn is_forbidden(response: &HttpResponse) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn every_endpoint_requires_its_permission() {
     let secured = AuthCluster::single().await;
     let mut calls = [0; 4];

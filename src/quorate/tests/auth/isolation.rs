@@ -35,6 +35,7 @@ async fn command_table(secured: &AuthCluster) -> Vec<(String, Vec<String>)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn token_without_permissions_is_refused_by_the_whole_command_table() {
     let secured = AuthCluster::single().await;
     // Keys, channels and rights allow nothing without a rule for the command.

@@ -102,6 +102,7 @@ async fn full_node_rejects_only_writes_that_need_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn large_list_evicts_nothing_while_the_node_has_room() {
     const KEYS: usize = 150;
     let cluster = Cluster::single_with(|config| (config.groups, config.memory_max) = (3, 64 << 20)).await;

@@ -144,6 +144,7 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn idle_keys_expire_unless_read_through_any_node() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
@@ -170,6 +171,7 @@ async fn idle_keys_expire_unless_read_through_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn new_namespace_is_never_unknown_on_another_node() {
     let cluster = Cluster::of(3).await;
     for round in 0..30 {

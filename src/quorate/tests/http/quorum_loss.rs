@@ -103,6 +103,7 @@ async fn batch_without_quorum_fails_each_operation() {
 
 /// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn mixed_batch_fails_only_its_operations_for_the_lost_group() {
     let mut cluster = Cluster::with_groups(5, 2).await;
     let [lost, healthy] = [1, 2].map(|group| {

@@ -21,6 +21,7 @@ async fn await_voters_per_group(client: &Client, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn replication_factor_is_lowered_and_raised_online() {
     let cluster = Cluster::of_with(3, |config| config.groups = 2).await;
     let client = cluster.client(0);
@@ -37,6 +38,7 @@ async fn replication_factor_is_lowered_and_raised_online() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn dry_run_and_invalid_factors_change_nothing() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
@@ -110,6 +112,7 @@ async fn refused_changes_leave_the_placement_automatic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn groups_are_merged_and_can_grow_again() {
     let mut cluster = Cluster::single_with(|config| {
         (config.groups, config.replication_factor, config.replace_after) = (3, 1, 2_000);

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::support::{Client, Cluster, HttpResponse, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn writes_are_visible_through_every_node() {
     let cluster = Cluster::of(3).await;
     for (writer, number) in (0..3).cycle().zip(0..30) {

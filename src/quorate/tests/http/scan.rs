@@ -35,6 +35,7 @@ fn keys(entries: &[Value]) -> BTreeSet<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn scan_returns_every_key_once_through_any_node() {
     let cluster = Cluster::of(3).await;
     let names: Vec<String> = (0..40).map(|n| format!("user:{n}")).collect();

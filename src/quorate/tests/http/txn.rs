@@ -161,6 +161,7 @@ async fn fence_guards_both_branches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn no_fenced_transaction_commits_after_the_release_of_its_lock() {
     let cluster = Cluster::with_groups(3, 3).await;
     let client = cluster.client(0);

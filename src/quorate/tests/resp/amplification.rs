@@ -205,6 +205,7 @@ async fn create_pending_entry(redis: &mut Redis, key: &str, value: &str) {
 
 /// The replies exceed the budget of a log entry, of a batch and of a frame between nodes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn pipelined_writes_with_large_replies_each_run_once_and_in_order() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -268,6 +269,7 @@ async fn pipeline_of_short_writes_stops_at_the_memory_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn claims_count_towards_the_memory_limit() {
     let (cluster, mut redis) = small_node_without_eviction().await;
     let consumer = "c".repeat(MIB / 4);

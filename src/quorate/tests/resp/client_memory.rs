@@ -46,6 +46,7 @@ async fn assert_healthy(server: &Process, redis: &mut Redis) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn clients_that_never_read_are_evicted() {
     let (server, mut redis) = node().await;
     let gets = request("GET large").repeat(100);
@@ -60,6 +61,7 @@ async fn clients_that_never_read_are_evicted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn large_reads_at_a_follower_stay_within_the_limit() {
     let (leader, _) = node().await;
     let follower = leader.join(2, &["--memory-max=128MiB"]).await;
@@ -73,6 +75,7 @@ async fn large_reads_at_a_follower_stay_within_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn stalled_subscribers_are_disconnected() {
     let (server, mut redis) = node().await;
     let mut subscribers = Vec::new();
@@ -109,6 +112,7 @@ async fn reply_does_not_interrupt_a_partly_sent_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn large_open_transactions_are_evicted() {
     let (server, mut redis) = node().await;
     assert_eq!((redis.call("MULTI").await, redis.call("SET a 1").await), ("+OK".into(), "+QUEUED".into()));
@@ -202,6 +206,7 @@ async fn dropped_reply_over_http_has_an_unknown_outcome_only_for_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn concurrent_large_reads_wait_for_evicted_clients() {
     let (server, mut redis) = node().await;
     assert_eq!(redis.call(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");

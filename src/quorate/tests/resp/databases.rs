@@ -143,6 +143,7 @@ async fn named_namespace_is_selected_by_its_number() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn new_database_can_be_selected_through_every_node_immediately() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);

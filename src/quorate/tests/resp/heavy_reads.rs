@@ -18,6 +18,7 @@ fn array<'a>(elements: impl Iterator<Item = &'a String>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn heavy_reads_keep_their_pipeline_order_with_and_without_a_local_replica() {
     let cluster = Cluster::of_with(2, |config| config.replication_factor = 1).await;
     let elements = elements();

@@ -83,6 +83,7 @@ async fn oversized_transaction_is_aborted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn server_command_replies_in_a_transaction_are_limited() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

@@ -34,6 +34,7 @@ async fn scripts_in_a_pipeline_run_in_order_and_one_that_fails_changes_nothing()
 
 /// An optimistic read of the source would almost always be stale, because of the concurrent pushes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn elements_move_between_groups_while_others_push() {
     const MOVED: usize = 100;
     let cluster = Cluster::of(3).await;

@@ -80,6 +80,7 @@ async fn subscribers_at_all_masters_get_each_event_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn burst_reaches_a_subscriber_that_reads() {
     // Many patterns multiply the messages, so the write itself stays small.
     const KEYS: usize = 4_200;

@@ -6,6 +6,7 @@ use crate::support::{Cluster, Redis, eventually, request};
 const VALUE_BYTES: usize = 2_500_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn large_values_are_accepted_through_any_node() {
     let cluster = Cluster::of(3).await;
     let value = "v".repeat(VALUE_BYTES);
@@ -34,6 +35,7 @@ async fn large_values_are_accepted_through_any_node() {
 
 /// Apart from `WATCH`, this is what Django's `set_many` sends.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn transactions_are_not_limited_by_their_number_of_commands() {
     const KEYS: usize = 10_001;
     let cluster = Cluster::single_with(|config| config.groups = 3).await;

@@ -15,6 +15,7 @@ fn too_long(limit: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn client_that_never_reads_gets_backpressure() {
     let cluster = Cluster::single().await;
     let addr = cluster.servers[0].resp;

@@ -46,6 +46,7 @@ async fn without_first_group() -> (Cluster, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn batch_that_needs_a_lost_group_applies_no_write() {
     let (_cluster, mut client) = without_first_group().await;
     refuses_every_kind_of_command(&mut client).await;

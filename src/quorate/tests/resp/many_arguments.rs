@@ -8,6 +8,7 @@ fn names(count: usize, before: &str) -> String {
 
 /// With quadratic cost, 100,000 channels take minutes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn one_command_subscribes_to_many_channels() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

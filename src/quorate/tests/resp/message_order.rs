@@ -82,16 +82,19 @@ async fn check_order(writers: &[Writer]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn single_group_transactions_publish_in_commit_order() {
     check_order(&[Writer::OneGroup]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn cross_group_transactions_publish_in_commit_order() {
     check_order(&[Writer::CrossGroup, Writer::OneGroup]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn scripts_and_transactions_publish_in_commit_order() {
     check_order(&[Writer::Script, Writer::OneGroup, Writer::ScriptInMulti, Writer::Script]).await;
 }

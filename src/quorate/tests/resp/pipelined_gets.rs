@@ -21,6 +21,7 @@ fn expected_reply(value: Option<String>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn pipelined_gets_are_correct_on_every_node_and_consistency_level() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

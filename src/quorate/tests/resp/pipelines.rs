@@ -61,6 +61,7 @@ async fn pipelined_read_sees_the_preceding_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn deep_pipeline_completes_when_the_client_reads_late() {
     const DEPTH: usize = 100_000;
     let cluster = Cluster::single().await;

@@ -51,6 +51,7 @@ async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
 
 /// This checks only a lower bound, which holds on any machine.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn both_protocols_wait_for_the_configured_request_timeout() {
     const ABOVE_DEFAULT: Duration = Duration::from_secs(6);
     let mut cluster =

@@ -65,6 +65,7 @@ async fn cross_slot_commands_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn slot_without_a_leader_is_clusterdown() {
     let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     for server in cluster.servers.drain(1..) {

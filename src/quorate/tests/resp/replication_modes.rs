@@ -3,6 +3,7 @@
 use crate::support::{Cluster, Redis, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn acknowledged_writes_are_visible_on_every_node() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);

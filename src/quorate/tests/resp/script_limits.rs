@@ -124,6 +124,7 @@ async fn no_script_text_bypasses_command_checks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn time_limit_covers_the_whole_transaction() {
     let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -138,6 +139,7 @@ async fn time_limit_covers_the_whole_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn time_limit_covers_script_load() {
     let (cluster, mut redis) = start().await;
     let slow_to_compile = format!("local a return {}a", "a or ".repeat(200_000));

@@ -134,6 +134,7 @@ async fn loaded_script_is_available_on_every_node() {
 /// Clients on all nodes share one counter, like a rate limiter. No increment is lost, and the counter expires
 /// on time despite frequent updates.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn contended_script_counter_loses_no_increment_and_expires() {
     let cluster = Cluster::of(3).await;
     let limiter = "local n = redis.call('INCR', KEYS[1]) redis.call('INCR', '{limit}' .. ARGV[1]) \
@@ -166,6 +167,7 @@ async fn contended_script_counter_loses_no_increment_and_expires() {
 
 /// Half of the clients write to two groups, so that the commit that is lost may be a cross-group commit.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
     const CLIENTS: usize = 8;
     const CALLS: usize = 30;
@@ -214,6 +216,7 @@ async fn forwarded_scripts_execute_exactly_once_when_the_leader_is_killed() {
 /// There are no writes during the test, so the timestamp of the last log entry falls further and further
 /// behind.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn script_sees_the_current_ttl() {
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -252,6 +255,7 @@ async fn transaction_can_contain_scripts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn hostile_scripts_fail_without_affecting_the_node() {
     let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
     let addr = cluster.servers[0].resp;

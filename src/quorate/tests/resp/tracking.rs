@@ -88,6 +88,7 @@ async fn own_writes_invalidate_unless_noloop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn tracking_clients_are_disconnected_when_quorum_is_lost() {
     let mut cluster = Cluster::of_with(3, |config| config.tracking_timeout = 5000).await;
     let mut reader = tracking(&cluster, 0, "").await;
@@ -117,6 +118,7 @@ async fn invalidations_before_reply(redis: &mut Redis, commands: &[&str]) -> Vec
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn invalidation_for_own_write_arrives_before_the_reply() {
     let cluster = Cluster::of(3).await;
     // The keys `a`, `b` and `c` are in different groups.

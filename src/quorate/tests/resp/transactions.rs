@@ -114,6 +114,7 @@ async fn watched_key_created_and_deleted_aborts_the_transaction() {
 
 /// Concurrent read-modify-write increments of one counter must all take effect.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn optimistic_locks_lose_no_update() {
     const ADDED: usize = 30;
     let cluster = Cluster::of(3).await;

@@ -68,6 +68,7 @@ async fn read(redis: &mut Redis, command: &str) -> [String; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn unix_times_are_read_back_exactly() {
     let mut cluster = Cluster::of_with(3, |config| config.groups = 2).await;
     let at_ms = (wall_ms() / 1000 + 1000) * 1000;

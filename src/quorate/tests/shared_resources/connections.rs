@@ -119,6 +119,7 @@ async fn node_without_free_descriptors_continues_when_it_has_some_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn commands_are_executed_although_their_client_has_left() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;

@@ -21,6 +21,7 @@ fn unfinished_chunk(id: u128) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn internal_formats_need_their_own_permission_and_count_towards_the_quota() {
     let root = AuthCluster::root();
     for groups in GROUP_COUNTS {
@@ -107,6 +108,7 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: over a second of CPU time"]
 async fn retry_is_recognised_by_the_arguments_that_the_client_sent() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;

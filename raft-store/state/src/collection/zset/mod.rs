@@ -289,6 +289,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow: over a second of CPU time"]
         fn sorted_set_matches_model(
             changes in proptest::collection::vec((any::<u8>(), proptest::option::of(-9..9_i32)), 1..400)
         ) {

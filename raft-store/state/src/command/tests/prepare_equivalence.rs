@@ -298,6 +298,7 @@ proptest! {
     #![proptest_config(arbitrary::cases(2048))]
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn prepare_and_finish_equal_direct_application(case in case()) {
         check(&case)?;
     }

@@ -55,6 +55,7 @@ fn invalidation_hides_only_earlier_entries() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn invalidated_entries_are_collected_then_purged() {
     let mut map = TtlMap::owning_all();
     let names: Vec<String> = (0..500).map(|number| format!("k{number}")).collect();

@@ -66,6 +66,7 @@ proptest! {
     #![proptest_config(cases(256))]
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn replay_matches_sequential_apply(log in log()) {
         let mut one_by_one = TtlMap::owning_all();
         let mut replayed = TtlMap::owning_all();

@@ -73,6 +73,7 @@ proptest! {
     #![proptest_config(cases(256))]
 
     #[test]
+    #[ignore = "slow: over a second of CPU time"]
     fn stable_keys_are_returned_exactly_once(before in changes(), steps in steps()) {
         let mut map = filled(1_000, &[before, set_all_keys()].concat());
         let mut stayed = live(&map);

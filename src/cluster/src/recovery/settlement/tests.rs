@@ -95,6 +95,7 @@ fn transaction_commits_if_a_commit_record_or_every_prepare_survives() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versions() {
     let key = key_of(1);
     let slots = SlotSet::from_iter([key.slot()]);

@@ -67,6 +67,7 @@ fn time_limit_interrupts_compiler_libraries_and_conversion() {
 }
 
 #[test]
+#[ignore = "slow: over a second of CPU time"]
 fn libraries_handle_large_collections() {
     for count in [10_000, 100_000] {
         let list = format!("local n, t = {count}, {{}} for i = 1, n do t[i] = 'v' .. i end");

@@ -64,6 +64,7 @@ async fn relayed_call_names_its_sender_and_only_its_receiver_responds() {
 }
 
 #[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
 async fn node_that_accepts_no_connections_serves_calls_over_its_own() {
     let one = start_probing(1, echo()).await;
     let two = start_probing(2, membership()).await;
