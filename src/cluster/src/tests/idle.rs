@@ -158,3 +158,27 @@ fn background_tasks_are_suspended_until_a_request_or_a_failure() {
     cluster.drive(IDLE_AFTER);
     assert!(!cluster.nodes.iter().any(is_idle), "the failed node may have to be replaced");
 }
+
+/// A refused connection shows that the leader is gone, so no interval of failure detection is involved.
+#[test]
+fn failover_after_a_kill_is_as_quick_as_with_faster_heartbeats() {
+    let faster: fn(&mut Config) = |config| {
+        config.heartbeat = 50;
+        config.election_min = 250;
+    };
+    let [default, faster] = [|_: &mut Config| {}, faster].map(|configure| {
+        let mut cluster = Cluster::start_with(1, 3, configure);
+        cluster.drive(Duration::from_secs(1));
+        let group = cluster.nodes[0].node.group_of(&key("key")).unwrap();
+        let leader = cluster.nodes.iter().position(|node| node.node.storage().leads(group)).unwrap();
+        cluster.nodes.remove(leader).crash(&mut TestRng(1));
+        cluster.at(0, |node| async move {
+            let started = Instant::now();
+            write(&node, set("key", "value")).await.unwrap();
+            started.elapsed()
+        })
+    });
+    // This is simulated time.
+    eprintln!("a write waits {default:?}, and {faster:?} with faster heartbeats");
+    assert!(default <= faster, "{default:?} and {faster:?}");
+}

@@ -163,7 +163,8 @@ impl RouteTable {
         self.is_doubtful(peer) || self.sought.contains(&peer) || self.doubtful.iter().any(could_relay)
     }
 
-    /// Returns whether the links differ from an earlier report in a way that matters to other nodes.
+    /// Returns whether the links differ from an earlier report in a way that matters to other nodes. A hop is
+    /// withdrawn at once, but offered only when a node seeks it.
     pub(super) fn has_changed_since(&self, report: &LinkReport) -> bool {
         let differs = |now: Option<u32>, before: Option<u32>| match now.zip(before) {
             Some((now, before)) => now.abs_diff(before) > ROUND_TRIP_JITTER_MS + before / 8,
@@ -174,7 +175,8 @@ impl RouteTable {
                 (link.route, link.is_impaired()) != (before.route, before.is_impaired())
                     || differs(link.direct_ms, before.direct_ms)
                     || differs(link.round_trip_ms, before.round_trip_ms)
-                    || link.is_monitored != before.is_monitored && self.sought.contains(peer)
+                    || link.is_monitored != before.is_monitored
+                        && (before.is_monitored || self.sought.contains(peer))
             })
     }
 
@@ -252,18 +254,18 @@ impl RouteTable {
             return Route::Direct;
         }
         let is_relayed = self.reported(peer, self.node).is_some_and(|link| link.route != Route::Direct);
-        let is_silent = self.peers.get(&peer).is_none_or(|path| path.report_age > PROBES_MISSED_MAX);
         let rank = |route: Route| {
             // If both ends can use a relay, each does. Otherwise each could wait for the other to connect.
-            // The last report of a silent peer may predate the fault.
-            let is_last_resort = route == Route::Reverse && (is_relayed || is_silent);
+            let is_last_resort = route == Route::Reverse && is_relayed;
             Some((is_last_resort, self.round_trip_over(route, peer)?, route))
         };
+        // A single status, from a peer that runs only for a moment, must not suffice for a change of route.
+        let is_sending = self.peers.get(&peer).is_some_and(|path| path.report_age < REROUTE_AFTER);
         let is_monitored = |&via: &NodeId| {
             self.link(via).is_monitored && self.reported(via, peer).is_some_and(|link| link.is_monitored)
         };
         let relays = self.peers.keys().copied().filter(is_monitored).map(Route::Relay);
-        let alternatives = [Route::Reverse].into_iter().chain(relays).filter_map(rank);
+        let alternatives = is_sending.then_some(Route::Reverse).into_iter().chain(relays).filter_map(rank);
         match alternatives.min_by_key(|&(is_last_resort, ms, _)| (is_last_resort, ms)) {
             Some((_, ms, route)) if is_far_slower(self.link(peer).direct_ms, ms) => route,
             _ => Route::Direct,

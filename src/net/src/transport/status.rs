@@ -345,13 +345,16 @@ mod tests {
             if now < self.paused_until {
                 return Vec::new();
             }
+            // After a pause, the timer may fire before the sockets are read.
+            let statuses = if now < self.next_heartbeat { Vec::new() } else { self.heartbeat() };
             for (from, body) in self.inbox.drain(..) {
                 self.exchange.receive(from, Lane::Liveness, true, body).unwrap();
             }
-            if now < self.next_heartbeat {
-                return Vec::new();
-            }
-            self.next_heartbeat = now + HEARTBEAT;
+            statuses
+        }
+
+        fn heartbeat(&mut self) -> Vec<(NodeId, Bytes)> {
+            self.next_heartbeat = Instant::now() + HEARTBEAT;
             self.exchange.tick();
             let flags = StatusFlags { wants_full_rate: true, ..StatusFlags::default() };
             let peers = self.exchange.routes().own_report().into_keys();
@@ -370,7 +373,7 @@ mod tests {
                 let node = nodes.get_mut(&id).unwrap();
                 if id <= 2 && node.next_pause <= Instant::now() {
                     node.paused_until = Instant::now() + HEARTBEAT * (12 + rng.below(130) as u32) / 10;
-                    node.next_pause = node.paused_until + HEARTBEAT * (2 + rng.below(50) as u32) / 10;
+                    node.next_pause = node.paused_until + HEARTBEAT * (2 + rng.below(30) as u32) / 10;
                 }
                 let statuses = node.step();
                 let links = node.exchange.routes().own_report();
