@@ -247,3 +247,24 @@ fn search_ignores_comments_and_longer_identifiers() {
     assert!(!source("// sled\nlet x = 1; // sled").uses("sled"));
     assert!(!source("let unsledded = brand();").uses("rand"));
 }
+
+/// The manifests disable the test targets that would be empty, so a test that is added there would not run.
+#[test]
+fn disabled_test_targets_contain_no_tests() {
+    let without_tests = [
+        "src/quorate/src",
+        "cluster-tests/src",
+        "cluster-tests/dir",
+        "cluster-tests/svg",
+        "cluster-tests/checker/src/bin",
+    ];
+    assert_unused("cfg(test)", &without_tests, &[]);
+    for source in sources(WORKSPACE) {
+        let has_doctests =
+            ["src/clients/rust/", "src/common/"].iter().any(|dir| source.path.starts_with(dir));
+        let comments = source.text.lines().filter_map(|line| line.trim().strip_prefix("//"));
+        let mut languages = comments.filter_map(|line| line.split_once(" ```")).step_by(2);
+        let is_runnable = languages.any(|(_, language)| !["text", "sh"].contains(&language));
+        assert!(has_doctests || !is_runnable, "{} has an example; enable its crate's doctests", source.path);
+    }
+}
