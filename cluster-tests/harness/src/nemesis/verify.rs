@@ -91,11 +91,7 @@ impl Verification {
 
     fn command(&self) -> String {
         let flag = if self.local_reads { " --local-reads" } else { "" };
-        format!(
-            "cargo run -p cluster-tests -- verify{flag} --seed {} --seconds {}",
-            self.seed,
-            self.duration.as_secs()
-        )
+        format!("cargo verify{flag} --seed {} --seconds {}", self.seed, self.duration.as_secs())
     }
 
     /// Prints the lines of the fault log as they appear, until the round ends.
