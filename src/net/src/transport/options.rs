@@ -49,10 +49,10 @@ pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const PROBES_MISSED_MAX: u32 = 3;
 /// Another route must be far better for this many intervals before it is used.
 pub(super) const REROUTE_AFTER: u32 = 3;
-/// Returns for how long an echo proves that a link works, in addition to its round trip. The proofs for both
-/// hops of a relay must expire before a peer that has stopped would be rerouted.
+/// Returns for how long an echo proves that a link works, in addition to its round trip. A single echo must
+/// not suffice for a change of route.
 pub(super) fn echo_age_max(heartbeat: Duration) -> Duration {
-    heartbeat * (PROBES_MISSED_MAX + REROUTE_AFTER - 1) / 2
+    heartbeat * (REROUTE_AFTER - 1)
 }
 /// A direct link must work for this many intervals before it is used again.
 pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
