@@ -120,6 +120,14 @@ impl RouteTable {
         path.silent_for = 0;
     }
 
+    /// Records a status on the direct link that echoes nothing new. If it ends a silence, the peer has been
+    /// paused, and may not have read the probes yet.
+    pub(super) fn record_missing_echo(&mut self, peer: NodeId) {
+        if let Some(path) = self.peers.get_mut(&peer).filter(|path| path.report_age >= PROBES_MISSED_MAX) {
+            path.silent_for = 0;
+        }
+    }
+
     /// Records that the connection which carries the direct probes has ended.
     pub(super) fn record_disconnect(&mut self, peer: NodeId) {
         if let Some(path) = self.peers.get_mut(&peer) {
