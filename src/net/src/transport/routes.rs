@@ -5,7 +5,7 @@
 //! From these reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al.,
 //! "Toward a Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted
 //! in heartbeats, so a process pause of any length counts as one, and breaks no link. Only the evidence that
-//! a link works ages by the clock, so a node that has been paused vouches for none. Routes affect only
+//! a link works ages by the clock, so a node that has been paused confirms none. Routes affect only
 //! availability.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

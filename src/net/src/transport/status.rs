@@ -369,7 +369,7 @@ mod tests {
         }
     }
 
-    /// Regression test: a node that had been paused vouched for a peer that had stopped in the meantime.
+    /// Regression test: a node that had been paused offered to relay to a peer that had stopped meanwhile.
     #[tokio::test(start_paused = true)]
     async fn paused_nodes_do_not_change_the_routes_of_the_others() {
         let mut rng = TestRng(1);
