@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Helpers for .ci/run and .ci/full. Source this from bash.
+# Helpers for .ci/run, .ci/full and .ci/suite. Source this from bash.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -8,6 +8,7 @@ export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-never}"
 # shellcheck disable=SC2034 # The scripts that source this file use it.
 readonly TARGET="${CARGO_TARGET_DIR:-$PWD/target}"
 failed_steps=()
+steps_run=0
 
 # Prints the CPU time of all child processes that have exited, in seconds.
 cpu_seconds() {
@@ -16,27 +17,10 @@ cpu_seconds() {
     echo $(((fields[15] + fields[16]) / $(getconf CLK_TCK)))
 }
 
-# Makes this script and its children record each step in docs/validation.md, and resume from that record.
-record_steps() {
-    local names
-    [[ -z ${LIST_STEPS:-} ]] || return 0
-    # The record lists every step from the start, so that an interrupted run shows what it has skipped.
-    names=$(LIST_STEPS=1 ".ci/${0##*/}")
-    # shellcheck disable=SC2086 # Each name is one word.
-    RECORDED_COMMIT=$(.ci/validation begin $names)
-    export RECORDED_COMMIT
-}
-
-# If STEPS is set, only the steps whose names match that regular expression run. LIST_STEPS prints the names instead.
-is_selected() {
-    [[ -z ${LIST_STEPS:-} ]] || { echo "$1"; return 1; }
-    [[ $1 =~ ^(${STEPS:-.*})$ ]]
-}
-
-# run_step NAME COMMAND…: runs the command, and reports its result and its duration.
+# run_step NAME COMMAND…: runs the command, and reports its result and its duration. A failure is remembered.
 run_step() {
-    local name="$1" start=$SECONDS cpu_start result=passed
-    steps_run=$((${steps_run:-0} + 1))
+    local name="$1" start=$SECONDS cpu_start
+    steps_run=$((steps_run + 1))
     cpu_start=$(cpu_seconds)
     shift
     printf '\n== %s: %s\n' "$name" "$*"
@@ -44,43 +28,37 @@ run_step() {
         printf '== %s: ok, %d s, %d s of CPU time\n' "$name" $((SECONDS - start)) $(($(cpu_seconds) - cpu_start))
     else
         printf '== %s: FAILED after %d s\n' "$name" $((SECONDS - start))
-        result=failed
+        failed_steps+=("$name")
     fi
-    [[ -z ${RECORDED_COMMIT:-} ]] || .ci/validation add "$RECORDED_COMMIT" "$name" $result $((SECONDS - start)) || exit
-    [[ $result == passed ]]
 }
 
-# step NAME COMMAND…: runs a check. A failure ends the script, unless the steps are recorded.
+# step NAME COMMAND…: like run_step. If STEPS is set, only the steps whose names match that regular expression run.
 step() {
-    is_selected "$1" || return 0
-    if [[ -z ${RECORDED_COMMIT:-} ]]; then
-        run_step "$@" || exit
-    elif .ci/validation passed "$1"; then
-        printf '\n== %s: passed earlier\n' "$1"
-        steps_run=$((${steps_run:-0} + 1))
-    else
-        run_step "$@" || failed_steps+=("$1")
-    fi
+    [[ $1 =~ ^(${STEPS:-.*})$ ]] || return 0
+    run_step "$@"
 }
 
-# prerequisite NAME COMMAND…: builds or installs something for later steps, so it runs even if it has passed earlier.
-prerequisite() {
-    is_selected "$1" || return 0
-    run_step "$@" || exit
-}
-
-# Prints the verdict. A selection may match nothing in one script, because .ci/full passes it on to .ci/run.
+# Prints the verdict, and fails unless every step has passed.
 report_steps() {
-    [[ -z ${LIST_STEPS:-} ]] || return 0
-    [[ -z ${RECORDED_COMMIT:-} ]] || printf '\n== %s\n' "$(.ci/validation summary)"
     if ((${#failed_steps[@]})); then
         printf '\n== FAILED: %s\n' "${failed_steps[*]}"
         return 1
-    elif [[ -z ${steps_run:-} ]]; then
-        printf '\n== no step of %s matches STEPS=%s\n' "$0" "$STEPS"
-    else
-        printf '\n== all%s passed in %d s\n' "${STEPS:+ $steps_run selected steps}" "$SECONDS"
+    elif ((steps_run == 0)); then
+        printf '\n== no step of %s matches STEPS=%s\n' "$0" "${STEPS:-}"
+        return 1
     fi
+    printf '\n== all %d steps passed in %d s\n' "$steps_run" "$SECONDS"
+}
+
+# Prints the names of the tests outside the default tier that .ci/run runs: the slow ones, and those of the guarantees.
+merge_gate_tests() {
+    local name names
+    git grep -h -A3 '#\[ignore = "slow' -- '*.rs' | grep -oP '\bfn \K\w+'
+    names=$(grep '^|' docs/concepts/guarantees.md | grep -oP '\x60\K[a-z]+(_[a-z0-9]+){3,}(?=\x60)')
+    for name in $names; do
+        git grep --quiet "fn $name(" -- '*.rs' || { echo "guarantees.md names $name, which is not a test" >&2; return 1; }
+        echo "$name"
+    done
 }
 
 # require_packages "PROGRAM PACKAGE…"…: fails if a program is not on the PATH, and names its Debian packages. If CI or
@@ -109,7 +87,7 @@ require_packages() {
     "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}"
 }
 
-# suite ARGUMENT…: runs Python suites, and shows the counts and measurements that they print.
-suite() {
+# python_suite ARGUMENT…: runs Python suites, and shows the counts and measurements that they print.
+python_suite() {
     cluster-tests/pytest --quiet --capture no "$@"
 }

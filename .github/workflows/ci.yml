@@ -1,7 +1,9 @@
-# Runs the checks that must pass before a change is merged.
+# Runs the checks that must pass before a change is merged: the steps of .ci/run, and the dependency policy.
 name: ci
 
 on:
+  push:
+    branches: [main]
   pull_request:
 
 permissions:
@@ -13,16 +15,25 @@ concurrency:
 
 jobs:
   checks:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {name: lints, cache: lints, steps: format|scripts|collect|glossary|clippy|rustdoc}
+          - {name: tests, cache: tests, steps: build|test|shared-build|book-examples}
+          - {name: slow tests, cache: tests, steps: slow-tests}
+    uses: ./.github/workflows/checks.yml
+    with:
+      command: STEPS='${{ matrix.steps }}' .ci/run
+      cache: ${{ matrix.cache }}
+      minutes: 50
+
+  dependencies:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    container:
-      image: rust:1.95-bookworm
-      # Some tests create network namespaces, and keep their data in /dev/shm.
-      options: --privileged --shm-size 4g
+    timeout-minutes: 10
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # GitHub sets CI, which lets the script install the system packages that it needs.
-      - run: .ci/run
+      - uses: EmbarkStudios/cargo-deny-action@v2

@@ -11,7 +11,7 @@ from support.processes import run
 
 def require(*programs):
     missing = [program for program in programs if not shutil.which(program)]
-    assert not missing, f"this suite needs {', '.join(missing)} on the PATH; .ci/run and .ci/full list the packages"
+    assert not missing, f"this suite needs {', '.join(missing)} on the PATH; .ci/run and .ci/suite list the packages"
 
 
 def require_root(purpose):

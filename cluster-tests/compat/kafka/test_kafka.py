@@ -1,7 +1,7 @@
 """Tests `quorate mirror --to kafka://…` with a real broker.
 
 The broker is tansu (`cargo install tansu --features dynostore`), from TANSU_BIN or the PATH. It takes minutes to build,
-so only .ci/full runs this test. The server needs the feature `kafka`.
+so this test runs only weekly. The server needs the feature `kafka`.
 """
 
 import os

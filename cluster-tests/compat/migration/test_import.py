@@ -149,7 +149,7 @@ def test_restore_in_both_directions(pair):
 def test_unsupported_types_are_named_and_skipped_only_on_request(pair):
     types = dataset.fill_unsupported(dataset.connect(pair.server.resp))
     if not types:
-        pytest.skip("this server has no unsupported type; .ci/full also runs Redis 8.8, which has")
+        pytest.skip("this server has no unsupported type; a weekly suite runs Redis 8.8, which has")
     pair.source().set("supported", 1)
     pair.force_full_resync()
     for url in (pair.url, pair.save_dump()):

@@ -9,8 +9,8 @@
 //!   their writes can always be applied; no value exceeds its size limit.
 //!
 //! The default engine, `mutate`, randomly mutates a seed corpus and generated commands. Each input is derived
-//! from its number. It runs as a short test; for a long run use `QUORATE_FUZZ_INPUTS=10000000 cargo test
-//! --release -p resp-fuzz`. A failing input is printed with its number, and `QUORATE_FUZZ_FIRST` starts from
+//! from its number. It runs as a short test, and with ten million inputs in `.ci/suite long-random-tests`.
+//! A failing input is printed with its number, and `QUORATE_FUZZ_FIRST` starts from
 //! that number.
 //!
 //! The other engine is the coverage-guided libFuzzer. It needs a C++ compiler, but neither `cargo fuzz` nor a

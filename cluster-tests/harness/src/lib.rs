@@ -41,7 +41,7 @@ pub mod seed;
 pub mod wait;
 pub mod workload;
 
-/// Returns `full` if the environment variable `FULL_TESTS` is set, as it is in `.ci/full`, and otherwise
+/// Returns `full` if the environment variable `FULL_TESTS` is set, as in weekly suites, and otherwise
 /// `short`.
 pub fn short_or_full<T>(short: T, full: T) -> T {
     if std::env::var_os("FULL_TESTS").is_some() { full } else { short }

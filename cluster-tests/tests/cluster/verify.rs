@@ -1,4 +1,4 @@
-//! Short forms of `cluster-tests verify`, as a user without privileges. `.ci/full` runs the full ones.
+//! Short forms of `cluster-tests verify`, as a user without privileges. `.ci/suite` runs the full ones.
 
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -22,7 +22,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
     Case { mutant, seed_limit, profile }
 }
 
-/// The mutants that the simulated workloads do not aim at. `.ci/full` runs a scripted test for each.
+/// The mutants that the simulated workloads do not aim at. `.ci/suite` runs a scripted test for each.
 pub(super) const NOT_SIMULATED: [Mutant; 10] = [
     Mutant::TrustDryRuns,
     Mutant::DeliverOnArrival,
