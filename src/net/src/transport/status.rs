@@ -250,8 +250,8 @@ impl StatusExchange {
     fn measure(&self, peer: &mut PeerExchange, status: &Status) -> Option<Duration> {
         let (sent, held_us) = status.echo.filter(|(sent, _)| sent.process == self.process)?;
         let held = Duration::from_micros(held_us);
-        // At the slow rate, two statuses may cross, and one is then echoed twice.
-        let may_repeat = status.excused > 0 && held < self.heartbeat * (SLOW_STATUS_HEARTBEATS + 2);
+        // Two statuses may cross, and one is then echoed twice.
+        let may_repeat = held < self.heartbeat * status.excused.saturating_add(2);
         let is_new = std::mem::replace(&mut peer.echoed, sent) != sent;
         (is_new || may_repeat)
             .then(|| self.started.elapsed().saturating_sub(Duration::from_micros(sent.uptime_us) + held))
@@ -294,6 +294,21 @@ mod tests {
         }
         one.tick();
         assert_eq!(one.longest_round_trip_ms(), 40);
+    }
+
+    /// Regression test: if the heartbeats of two nodes coincided, their link was rarely offered as a hop.
+    #[tokio::test(start_paused = true)]
+    async fn link_stays_monitored_while_statuses_cross() {
+        let (one, two) = (node(100), node(200));
+        for interval in 0..10 {
+            let mut order = [(&one, &two), (&two, &one)];
+            order.rotate_left(interval % 2);
+            for (from, to) in order {
+                deliver(to, next(from, true));
+                assert!(interval < 3 || from.routes().link(1).is_monitored, "interval {interval}");
+            }
+            tokio::time::advance(HEARTBEAT).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]

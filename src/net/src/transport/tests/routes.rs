@@ -2,9 +2,11 @@
 //! peer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
 
 use super::super::options::Tuning;
 use super::super::{CallError, Handler, Net, Route, Transport, TransportConfig};
@@ -28,7 +30,11 @@ async fn break_link(from: &Transport, to: u64) -> TcpListener {
 }
 
 async fn await_route(from: &Transport, to: u64, route: Route) {
-    until(|| from.links()[&to].route == route && from.reaches(to)).await;
+    let deadline = Instant::now() + LONG;
+    while from.links()[&to].route != route || !from.reaches(to) {
+        assert!(Instant::now() < deadline, "{route:?} was not chosen: {:?}", from.connectivity());
+        sleep(Duration::from_millis(10)).await;
+    }
 }
 
 #[tokio::test]
