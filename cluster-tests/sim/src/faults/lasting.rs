@@ -72,10 +72,10 @@ impl Nemesis {
                 };
                 for ((from, to), link) in [(inner, outer), (outer, inner)].into_iter().zip(links) {
                     if let Some(link) = link {
-                        cluster.trace.event(format!("{from} to {to}: {link:?}"));
                         cluster.network.set_link(from, to, link);
                         cluster.network.drain(from, to, SECOND);
                     }
+                    cluster.trace.event(format!("{from} to {to}: {:?}", cluster.network.link(from, to)));
                 }
             }
         }
