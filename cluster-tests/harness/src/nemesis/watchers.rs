@@ -142,6 +142,9 @@ impl Watcher {
     fn apply_event(&mut self, event: &str) -> anyhow::Result<()> {
         let field = |name| event.lines().find_map(|line| line.strip_prefix(name)).context("incomplete event");
         let name = field("event: ")?;
+        if name == "end" {
+            return Ok(());
+        }
         let id = field("id: ")?;
         let data = field("data: ")?;
         let data: Value = serde_json::from_str(data)?;

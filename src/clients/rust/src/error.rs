@@ -106,6 +106,11 @@ impl ClientError {
         matches!(self, Self::Rejected(problem) if problem.kind() == "version-mismatch")
     }
 
+    /// Returns whether a fenced write was refused because its lock has expired or has a new owner.
+    pub fn is_stale_fence(&self) -> bool {
+        matches!(self, Self::Rejected(problem) if problem.kind() == "stale-fence")
+    }
+
     pub(crate) fn is_miss(&self) -> bool {
         matches!(self, Self::Rejected(problem) if problem.kind() == "miss")
     }

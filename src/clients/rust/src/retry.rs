@@ -45,6 +45,8 @@ pub struct ApiRequest {
     key: Option<Vec<u8>>,
     idempotent: bool,
     timeout: Option<Duration>,
+    /// How many of the router's endpoints are moved from the front to the back.
+    pub(crate) rotation: usize,
 }
 
 impl ApiRequest {
@@ -58,6 +60,7 @@ impl ApiRequest {
             key: None,
             idempotent: false,
             timeout: None,
+            rotation: 0,
         }
     }
 
@@ -216,7 +219,9 @@ impl Client {
         read: ReadBody<T>,
     ) -> Result<Received<T>, ClientError> {
         let deadline = Instant::now() + request.timeout.unwrap_or(self.timeout);
-        let endpoints = self.router.endpoints(request.key.as_deref());
+        let mut endpoints = self.router.endpoints(request.key.as_deref());
+        let rotation = request.rotation % endpoints.len().max(1);
+        endpoints.rotate_left(rotation);
         let mut rejected = None;
         let mut unreachable = None;
         let mut unknown = None;
@@ -225,8 +230,8 @@ impl Client {
             let time = attempt_timeout(request, left, endpoints.len() - tried);
             let error = match self.attempt(endpoint, request, time, read).await {
                 Ok((headers, body)) => return Ok(Received { endpoint: endpoint.clone(), headers, body }),
-                // An earlier attempt whose response was lost may have changed the version.
-                Err(AttemptError::Final(error)) if error.is_version_mismatch() => {
+                // An earlier attempt whose response was lost may have changed the version, or had the lock.
+                Err(AttemptError::Final(error)) if error.is_version_mismatch() || error.is_stale_fence() => {
                     return Err(unknown.unwrap_or(error));
                 }
                 // The rejection describes only this attempt, and an earlier one may have been applied.

@@ -145,6 +145,8 @@ pub struct ChangeStream {
     client: Client,
     options: WatchOptions,
     connection: Option<EventConnection>,
+    /// How many connections a node has ended early or left silent. Each time, the next node is tried first.
+    failed_connections: usize,
     last_event_id: Option<String>,
     /// All changes up to this boot clock time, in ns, have been received.
     caught_up_ns: Option<u64>,
@@ -172,6 +174,7 @@ impl ChangeStream {
             client,
             options,
             connection: None,
+            failed_connections: 0,
             last_event_id: last,
             caught_up_ns: None,
             unfetched: None,
@@ -246,6 +249,10 @@ impl ChangeStream {
             return None;
         }
         let event = self.connection.as_mut()?.next_event()?;
+        if event.name == "end" {
+            self.abandon_connection();
+            return None;
+        }
         if event.lacks_large_value() {
             self.unfetched = Some(event);
             return None;
@@ -329,9 +336,15 @@ impl ChangeStream {
                 Ok(Some(Ok(frame))) if connection.received.len() < EVENT_BYTES_MAX => {
                     connection.received.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
                 }
-                _ => self.connection = None,
+                Ok(None) => self.connection = None,
+                _ => self.abandon_connection(),
             }
         }
+    }
+
+    fn abandon_connection(&mut self) {
+        self.connection = None;
+        self.failed_connections += 1;
     }
 
     async fn connect(&mut self) -> Result<(), ClientError> {
@@ -343,7 +356,8 @@ impl ChangeStream {
             progress.as_millis().max(1),
             CONNECTION_LIFETIME.as_millis(),
         );
-        let request = ApiRequest::new(Method::GET, path);
+        let mut request = ApiRequest::new(Method::GET, path);
+        request.rotation = self.failed_connections;
         let request = match &self.last_event_id {
             Some(id) => request.header(LAST_EVENT_ID, id),
             None => request,

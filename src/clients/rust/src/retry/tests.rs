@@ -149,3 +149,20 @@ async fn rejected_retry_does_not_hide_an_unknown_outcome() {
         }
     }
 }
+
+#[tokio::test]
+async fn watch_that_a_node_ends_resumes_at_the_next_node() {
+    let (ending, ended) = server(
+        "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nevent: progress\nid: 1\ndata: {}\n\nevent: end\ndata: {}\n\n",
+    )
+    .await;
+    let (healthy, _) =
+        server("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nevent: reset\nid: 2\ndata: {}\n\n").await;
+    let client = client(&[&ending, &healthy], Duration::from_secs(5));
+    let mut stream = crate::ChangeStream::new(client, crate::WatchOptions::default());
+    for expected in [("progress", "1"), ("reset", "2")] {
+        let event = stream.receive().await.unwrap();
+        assert_eq!((event.name.as_str(), stream.cursor().unwrap()), expected);
+    }
+    assert_eq!(ended.load(Ordering::SeqCst), 1);
+}
