@@ -396,6 +396,15 @@ impl Node {
         self.inner.requests.import(keys, replaces, deadline).await
     }
 
+    /// Makes all future versions greater than those of any earlier cluster, whose ETags and fencing tokens
+    /// clients may still have. No key changes. The request is accounted to `namespace`.
+    ///
+    /// # Errors
+    /// As for [`Self::import`]. Retrying is safe.
+    pub async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
+        self.inner.requests.raise_versions(namespace, deadline).await
+    }
+
     /// Imports one chunk of a large value. The key is written after the last one. If the result counts an
     /// existing key, no further chunks are needed.
     ///

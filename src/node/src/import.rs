@@ -5,14 +5,17 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::GroupId;
+use quorate_base::key::{Key, NamespaceId};
 use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};
-use quorate_state::map::{CopiedKey, Position, ValuePart};
+use quorate_state::map::{CopiedKey, Entry, Position, ValuePart};
+use quorate_util::clock;
 use tokio::time::Instant;
 
 use crate::errors::contention_timeout;
@@ -22,6 +25,10 @@ use crate::requests::Requests;
 use crate::routing::{moving, should_reroute};
 use crate::writes::staging::rejected;
 use crate::{Consistency, Read};
+
+/// More versions than a group uses in a millisecond. With this many, versions stay below 2^52 until the year
+/// 2112, so JavaScript can represent them.
+const VERSIONS_PER_MS: u64 = 1000;
 
 /// The result of an import. Entries that had already expired are not counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -68,6 +75,35 @@ impl Requests {
             }
         }
         Ok(counts)
+    }
+
+    /// Raises every group's version to one that is derived from the time. A backup's own versions would not
+    /// do, because its cluster has written more since. An import raises the version of its group even if the
+    /// entry has expired, so each group gets one such entry.
+    pub(crate) async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
+        let entry = Entry {
+            value: Bytes::new(),
+            len: 0,
+            content: Content::Octets,
+            version: clock::wall_ms().saturating_mul(VERSIONS_PER_MS),
+            deadline: Some(0),
+            created_ms: 0,
+            modified_ms: 0,
+        };
+        let metadata = self.router.require_metadata()?;
+        let mut groups = metadata.groups_with_slots();
+        let mut keys = Vec::new();
+        // The CRC of two arbitrary bytes takes every value, so these keys cover all slots.
+        for name in 0..=u16::MAX {
+            let key = Key::new(namespace, &name.to_be_bytes()).map_err(Error::internal)?;
+            if metadata.group_of(key.slot()).is_some_and(|group| groups.remove(&group)) {
+                keys.push(CopiedKey { key, entry: Some(entry.clone()), is_lock: false });
+            }
+            if groups.is_empty() {
+                break;
+            }
+        }
+        self.import(keys, false, deadline).await.map(drop)
     }
 
     /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the
