@@ -73,6 +73,30 @@ pub fn is_wrong_type(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("WRONGTYPE "))
 }
 
+/// Returns the error that [`to_reply`] has turned into this text, as far as the text tells. Returns `None` if
+/// the command itself is at fault.
+pub fn from_reply(text: &str) -> Option<Error> {
+    const KINDS: [(&str, ErrorKind); 11] = [
+        (UNCONFIRMED, ErrorKind::Timeout),
+        ("UNKNOWN ", ErrorKind::Internal),
+        (NOT_SERVED, ErrorKind::NoLeader),
+        (NOT_EXECUTED, ErrorKind::Timeout),
+        ("LOADING Quorate ", ErrorKind::NotReady),
+        ("OOM command not allowed while the disk", ErrorKind::DiskFull),
+        ("OOM command not allowed", ErrorKind::QuotaExceeded),
+        ("BUSY ", ErrorKind::QueueFull),
+        ("THROTTLED ", ErrorKind::RateLimited),
+        ("MASTERDOWN ", ErrorKind::TooStale),
+        ("NOPERM ", ErrorKind::Forbidden),
+    ];
+    let (_, kind) = KINDS.into_iter().find(|(prefix, _)| text.starts_with(prefix))?;
+    Some(if text.starts_with("UNKNOWN ") {
+        Error::unknown(kind, text)
+    } else {
+        Error::not_applied(kind, text)
+    })
+}
+
 fn text(error: &Error) -> String {
     let detail = &error.detail;
     if error.outcome == Some(Outcome::Unknown) {
@@ -121,6 +145,34 @@ mod tests {
         assert_code(Error::not_applied(ErrorKind::RateLimited, "d"), "THROTTLED");
         assert_code(Error::of_read(ErrorKind::TooStale, "d"), "MASTERDOWN");
         assert_code(Error::of_read(ErrorKind::Timeout, "d"), "TRYAGAIN");
+    }
+
+    #[test]
+    fn kind_and_outcome_are_recovered_from_a_reply() {
+        use ErrorKind::*;
+        for kind in [
+            NoLeader,
+            Timeout,
+            NotReady,
+            QuotaExceeded,
+            DiskFull,
+            QueueFull,
+            RateLimited,
+            TooStale,
+            Forbidden,
+        ] {
+            let error = from_reply(&text(&Error::not_applied(kind, "d"))).unwrap();
+            assert_eq!((error.kind, error.outcome), (kind, Some(Outcome::NotApplied)));
+            assert_eq!(
+                from_reply(&text(&Error::unknown(kind, "d"))).unwrap().outcome,
+                Some(Outcome::Unknown)
+            );
+        }
+        for own_fault in
+            ["ERR syntax error", "BUSYKEY Target key name already exists.", "TRYAGAIN from a script"]
+        {
+            assert_eq!(from_reply(own_fault), None);
+        }
     }
 
     #[test]

@@ -11,8 +11,12 @@ use futures_util::future::BoxFuture;
 use quorate_auth::Caller;
 use quorate_base::blocking;
 use quorate_base::limits::HEAVY_READ_BYTES;
+use quorate_commands::commands::collections::block_timeout;
+use quorate_commands::commands::spec::Property;
+use quorate_commands::errors;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
+use quorate_common::error::Error;
 use quorate_common::trace;
 use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
 use serde_json::{Value as Json, json};
@@ -29,6 +33,14 @@ const EVICTED: &str =
 impl RedisCommands for Resp {
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
         Box::pin(execute_json(self.shared.clone(), commands))
+    }
+
+    fn refusal(&self, commands: &JsonCommands) -> Option<String> {
+        refusal(&commands.commands, commands.is_transaction).map(|reason| format!("ERR {reason}"))
+    }
+
+    fn error_of(&self, reply: &str) -> Option<Error> {
+        errors::from_reply(reply)
     }
 
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes> {
@@ -59,6 +71,63 @@ impl RedisCommands for Resp {
 
     fn publish_master_switch(&self, old_address: &str, new_address: &str) {
         sentinel::publish_switch(&self.shared, old_address, new_address);
+    }
+}
+
+/// Returns why the commands need a session that outlives the request, and what to use instead.
+fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
+    let mut is_in_multi = is_transaction;
+    let mut is_watching = false;
+    for (index, frame) in commands.iter().enumerate() {
+        let Some(entry) = frame.first().and_then(|name| command_table::find(name)) else { continue };
+        let (spec, arguments) = (entry.spec, &frame[1..]);
+        if !spec.accepts_arity(frame.len()) {
+            continue;
+        }
+        let remedy = match spec.name {
+            "multi" | "exec" | "discard" | "watch" | "reset" if is_transaction => Some(
+                "cannot be used in /v1/redis/multi-exec, which adds MULTI and EXEC itself; use /v1/redis/pipeline",
+            ),
+            _ if spec.call_has(arguments, Property::NoMulti) => {
+                Some("needs a connection; use the Redis port, or GET /v1/watch for changes of keys")
+            }
+            // In a transaction, these commands do not wait in Redis either.
+            _ if !is_in_multi && block_timeout(spec, arguments).is_some() => Some(
+                "cannot wait over HTTP; use the Redis port, or the form that does not block, such as LPOP for BLPOP",
+            ),
+            _ if index + 1 == commands.len() && only_configures_session(spec.name, arguments) => Some(
+                "affects only the later commands of its request; send them together to /v1/redis/pipeline",
+            ),
+            _ => None,
+        };
+        if let Some(remedy) = remedy {
+            return Some(format!("{} {remedy}", spec.name.to_uppercase()));
+        }
+        match spec.name {
+            "multi" => is_in_multi = true,
+            "watch" => is_watching = true,
+            "unwatch" if !is_in_multi => is_watching = false,
+            "exec" | "discard" if is_in_multi => (is_in_multi, is_watching) = (false, false),
+            _ => {}
+        }
+    }
+    if is_in_multi && !is_transaction {
+        return Some(
+            "MULTI needs EXEC in the same request; send the commands to /v1/redis/multi-exec".into(),
+        );
+    }
+    is_watching.then(|| "WATCH ends with its request; use POST /v1/txn with a comparison, or a script".into())
+}
+
+fn only_configures_session(name: &str, arguments: &[Bytes]) -> bool {
+    const CLIENT_SETTINGS: [&str; 6] = ["setname", "setinfo", "tracking", "caching", "no-evict", "no-touch"];
+    let is_setting =
+        |word: &Bytes| CLIENT_SETTINGS.iter().any(|setting| word.eq_ignore_ascii_case(setting.as_bytes()));
+    match name {
+        "select" | "auth" | "readonly" | "readwrite" => true,
+        "hello" => !arguments.is_empty(),
+        "client" => arguments.first().is_some_and(is_setting),
+        _ => false,
     }
 }
 

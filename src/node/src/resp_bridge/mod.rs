@@ -83,6 +83,14 @@ pub trait RedisCommands: Send + Sync {
     /// aborted transaction.
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<serde_json::Value>>;
 
+    /// Returns an error reply if some of the commands would succeed without their effect, because that needs
+    /// a lasting connection.
+    fn refusal(&self, commands: &JsonCommands) -> Option<String>;
+
+    /// Returns the error of the cluster that an error reply reports, or `None` if the command itself is at
+    /// fault.
+    fn error_of(&self, reply: &str) -> Option<quorate_common::error::Error>;
+
     /// Runs a script forwarded by another node.
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes>;
 
