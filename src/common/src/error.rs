@@ -77,6 +77,8 @@ pub enum ErrorKind {
     DiskFull,
     /// A read-through fetch from the origin failed.
     OriginFailed,
+    /// The fencing token of a write is stale: its lock has expired or has a new owner.
+    StaleFence,
 }
 
 /// An error with everything a client needs to decide what to do.

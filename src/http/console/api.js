@@ -40,7 +40,8 @@ export async function call(method, path, { headers = {}, body, read = readJson, 
 
 async function send(method, path, options) {
   try {
-    return await fetch(path, options);
+    // A proxy may serve the API and the console under a path prefix.
+    return await fetch(new URL(`..${path}`, import.meta.url), options);
   } catch (error) {
     throw networkProblem(method, error);
   }

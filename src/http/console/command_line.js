@@ -4,7 +4,7 @@ import { formatReply, parseLine } from './command_syntax.js';
 import { buttons, form, open } from './dialog.js';
 import { byId, el, field, setText } from './dom.js';
 import { outcomeText } from './problem.js';
-import { database, execute } from './redis.js';
+import { database, execute, readAll } from './redis.js';
 import { printable } from './value.js';
 
 /** Commands kept in the output and in the history. */
@@ -33,7 +33,7 @@ async function run(line, namespace) {
   const selected = namespace.value;
   if (SESSION_COMMAND.test(`${name} ${argument}`)) throw new Error('This command needs a connection of its own. Use redis-cli, or EVAL for a transaction.');
   if (/^FLUSH(DB|ALL)$/.test(name) && !await confirmFlush(name, selected)) return '(cancelled)';
-  const reply = await execute(name === 'SELECT' ? 0 : await database(selected), command);
+  const reply = name === 'SELECT' ? await readAll(argument, []).then(() => 'OK') : await execute(await database(selected), command);
   if (name === 'SELECT') namespace.value = argument;
   return name === 'INFO' && typeof reply === 'string' ? reply.replaceAll('\r', '').trim() : formatReply(reply);
 }

@@ -18,13 +18,13 @@ const COUNT_EVERY_MS = 1000;
 async function read(path) {
   const { headers, body } = await call('GET', path, { read: readBytes });
   if (headers.has('X-Quorate-Type')) throw new Error('The type of the key has just changed.');
-  const age = /max-age=(\d+)/.exec(headers.get('Cache-Control') ?? '');
+  const ttl = /ttl=(\d+)/.exec(headers.get('Cache-Status') ?? '');
   return {
     bytes: body,
     mediaType: headers.get('Content-Type') ?? 'application/octet-stream',
     tag: headers.get('ETag'),
     group: headers.get('X-Quorate-Group'),
-    expiresAtMs: age ? Date.now() + Number(age[1]) * 1000 : null,
+    expiresAtMs: ttl ? Date.now() + Number(ttl[1]) * 1000 : null,
   };
 }
 

@@ -21,6 +21,7 @@ export async function watch(path, signal, onEvent) {
         const events = (text + chunk).split('\n\n');
         text = events.pop();
         for (const { name, id, data } of events.map(parseEvent)) {
+          if (name === 'end') break;
           last = id;
           onEvent(name, data);
         }

@@ -36,9 +36,11 @@ function send(path, commands) {
 
 /** Executes read-only commands. Returns `{ result }` or `{ error }` for each. */
 export async function readAll(db, commands) {
-  const [selected, ...replies] = await send('/v1/redis/pipeline', [['SELECT', db], ...commands]).catch(withoutOutcome);
+  // The server refuses a SELECT that no command follows.
+  const following = commands.length ? commands : [['PING']];
+  const [selected, ...replies] = await send('/v1/redis/pipeline', [['SELECT', db], ...following]).catch(withoutOutcome);
   result(selected);
-  return replies;
+  return replies.slice(0, commands.length);
 }
 
 /** Rethrows the failure of a read that was sent with `POST`, which cannot have changed anything. */

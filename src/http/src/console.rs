@@ -5,15 +5,15 @@
 //! origin, forbids framing, and prevents text from being parsed as markup (`require-trusted-types-for`), so a
 //! key or zone name cannot inject code.
 
-use axum::Router;
-use axum::extract::Path;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 use quorate_common::error::{Error, ErrorKind};
 
 use crate::problem::ApiResult;
 use crate::response::ascii;
+use crate::route::Route;
+use crate::route::RouteAccess::Open;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
@@ -50,24 +50,28 @@ const FILES: &[(&str, &[u8])] = files! {
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };
 
-pub(crate) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    Router::new()
-        .route("/", get(redirect))
-        .route("/console", get(page))
-        .route("/console/", get(page))
-        .route("/console/{file}", get(file))
-}
-
-async fn redirect() -> Redirect {
-    Redirect::temporary("/console")
+/// All links are relative, so that a proxy can serve the console under a path prefix. Those of the page are
+/// therefore right for only one of its paths, to which the others redirect.
+pub(crate) fn routes() -> Vec<Route> {
+    let redirect = |path, to: &'static str| {
+        let handler = move || async move { Redirect::temporary(to) };
+        Route::get(path, Open, handler).while_starting(get(handler))
+    };
+    vec![
+        redirect("/", "console"),
+        redirect("/console/", "../console"),
+        redirect("/console/index.html", "../console"),
+        Route::get("/console", Open, page).while_starting(get(page)),
+        Route::get("/console/{file}", Open, file).while_starting(get(file)),
+    ]
 }
 
 async fn page(headers: HeaderMap) -> ApiResult {
     serve_file(INDEX, &headers)
 }
 
-async fn file(Path(name): Path<String>, headers: HeaderMap) -> ApiResult {
-    serve_file(&name, &headers)
+async fn file(uri: Uri, headers: HeaderMap) -> ApiResult {
+    serve_file(uri.path().trim_start_matches("/console/"), &headers)
 }
 
 fn serve_file(name: &str, request_headers: &HeaderMap) -> ApiResult {

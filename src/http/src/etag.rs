@@ -56,7 +56,7 @@ pub(crate) fn cached_versions(headers: &HeaderMap) -> Result<Option<EntityTags>>
 
 /// Returns the condition in `If-Match`, using strong comparison (RFC 9110 section 13.1.1): weak tags and tags
 /// that this server did not generate never match.
-pub(crate) fn match_condition(headers: &HeaderMap) -> Result<Condition> {
+fn match_condition(headers: &HeaderMap) -> Result<Condition> {
     let tags = match parse(headers, &header::IF_MATCH)? {
         None => return Ok(Condition::None),
         Some(EntityTags::Any) => return Ok(Condition::Present),

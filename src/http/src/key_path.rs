@@ -60,9 +60,8 @@ pub(crate) fn explain_namespaces(error: Error, path: &str) -> Error {
 }
 
 /// Keeps HTTP caches from confusing the keys that share the path of the empty key.
-pub(crate) async fn vary_by_key(mut response: Response) -> Response {
+pub(crate) fn vary_by_key(response: &mut Response) {
     response.headers_mut().append(header::VARY, HeaderValue::from(KEY));
-    response
 }
 
 /// Splits a data path into namespace and key. The error is `bad-key` for a badly encoded key, and `not-found`
@@ -80,13 +79,6 @@ fn parse(path: &str) -> Result<DataPath> {
         Error::not_applied(ErrorKind::BadKey, "a '%' in the key is not followed by two hexadecimal digits")
     })?;
     Ok(DataPath { namespace, key })
-}
-
-pub(crate) fn parse_namespace(path: &str) -> Result<String> {
-    let name = path.strip_prefix(PREFIXES[0]).filter(|name| !name.contains('/'));
-    namespace_of(name.ok_or_else(|| {
-        Error::not_applied(ErrorKind::NotFound, "expected a path of the form /v1/kv/{namespace}")
-    })?)
 }
 
 fn namespace_of(text: &str) -> Result<String> {
@@ -158,15 +150,6 @@ mod tests {
     fn a_path_without_a_key_part_is_not_served() {
         assert_eq!(parse("/v1/kv/default").unwrap_err().kind, ErrorKind::NotFound);
         assert_eq!(parse("/v1/kv/%ff/a").unwrap_err().kind, ErrorKind::UnknownNamespace);
-    }
-
-    #[test]
-    fn namespace_path_has_no_key() {
-        assert_eq!(parse_namespace("/v1/kv/de%66ault"), Ok("default".to_owned()));
-        assert_eq!(parse_namespace("/v1/kv/%ff").unwrap_err().kind, ErrorKind::UnknownNamespace);
-        for other in ["/v1/kv/default/", "/v1/kv/default/a", "/v1/raw/default", "/v1/kv"] {
-            assert_eq!(parse_namespace(other).unwrap_err().kind, ErrorKind::NotFound, "{other}");
-        }
     }
 
     proptest::proptest! {

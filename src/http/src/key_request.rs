@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_auth::{Caller, Denied, KeyAccess};
 use quorate_base::key::{Key, NamespaceId};
@@ -18,24 +19,45 @@ use quorate_state::command::{Command, Condition, Delete, Tags};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
 
-use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request};
+use crate::etag::EntityTags;
+use crate::extract::DataRequest;
+use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
+use crate::route::headers::{HIT_HEADERS, LOCATION, WRITTEN_HEADERS};
+use crate::route::parameters::{
+    CONSISTENCY, FILL_LEASE, FILL_TOKEN, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH, IF_NONE_MATCH, MAX_STALENESS,
+    REFRESH, WAIT,
+};
+use crate::route::{Input, Route, parameters};
 use crate::write_request::WriteOperation;
 use crate::{AppState, etag, fill_lease, idempotency, key_path, response};
 
 /// The header that requests a redirect to the leader instead of forwarding.
 const ROUTE: HeaderName = HeaderName::from_static("x-quorate-route");
 
-/// A parsed and authorised single-key request.
+/// What reads and writes of a key have in common.
 #[derive(Debug)]
 pub(crate) struct KeyRequest {
     pub(crate) target: NamespacedKey,
     pub(crate) query: Query,
     pub(crate) deadline: Instant,
-    /// The caller, already authorised to read or write the key, depending on the method.
     caller: Caller,
+}
+
+/// A parsed and authorised read of a key.
+#[derive(Debug)]
+pub(crate) struct KeyRead {
+    request: KeyRequest,
+    /// The versions that the client has cached.
+    cached: Option<EntityTags>,
+}
+
+/// A parsed write of a key. The caller may write the key, but the command is only known with the body.
+#[derive(Debug)]
+pub(crate) struct KeyWrite {
+    pub(crate) request: KeyRequest,
+    pub(crate) condition: Condition,
     fence: Option<Fence>,
     fill: Option<FillToken>,
     idempotency_key: Option<IdempotencyKey>,
@@ -45,52 +67,128 @@ pub(crate) struct KeyRequest {
 #[derive(Debug)]
 pub(crate) enum ReadOutcome {
     Entry(NamespacedKey, ReadOk, FillLease),
-    /// A complete response: a redirect, a miss or 304 Not Modified.
+    /// A complete response: a miss or 304 Not Modified.
     Response(Response),
 }
 
-impl KeyRequest {
-    /// Parses and authorises a key request.
-    pub(crate) fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
-        let query = Query::parse(parts.uri.query())?;
-        let deadline = query.deadline(node.request_timeout())?;
-        let data_path = key_path::parse_request(parts)?;
-        let target = resolve_key(node, data_path.namespace, &data_path.key)?;
-        let caller = auth::caller(&parts.extensions)?;
-        if auth::is_read(&parts.method) {
-            caller.check_key("get", KeyAccess::READ, &target.key)?;
-        } else if !caller.any_selector(|selector| selector.allows_stored_key(KeyAccess::WRITE, &target.key)) {
-            // The command depends on the body, and is checked later.
-            return Err(Denied::Forbidden("this user may not write this key".into()).into());
+/// The reason why a node does not execute a request for a key.
+pub(crate) enum KeyRejection {
+    Error(Error),
+    /// The client has asked to be sent to the leader, which has this URL.
+    Redirect(HeaderValue),
+}
+
+impl<E: Into<Error>> From<E> for KeyRejection {
+    fn from(error: E) -> Self {
+        Self::Error(error.into())
+    }
+}
+
+impl IntoResponse for KeyRejection {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Error(error) => ApiError(error).into_response(),
+            Self::Redirect(url) => {
+                (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, url)]).into_response()
+            }
         }
-        let fence = parse_fence(&parts.headers, &caller, target.key.namespace())?;
-        let fill = fill_lease::parse_fill_token(&parts.headers)?;
-        let idempotency_key = idempotency::parse_idempotency_key(&parts.headers, &caller)?;
-        Ok(Self { target, query, deadline, caller, fence, fill, idempotency_key })
+    }
+}
+
+impl KeyRequest {
+    fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
+        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let data_path = key_path::parse_request(parts)?;
+        Ok(Self { target: resolve_key(node, data_path.namespace, &data_path.key)?, query, deadline, caller })
     }
 
-    /// Returns a redirect to the leader, if the client requested one and another node is the leader.
-    pub(crate) fn redirect(&self, node: &ClusterNode, parts: &Parts) -> Result<Option<Response>> {
+    fn declare(route: Route) -> Route {
+        DataRequest::declare(route)
+            .params(&[&parameters::KEY, &parameters::ROUTE])
+            .response(
+                307,
+                "Another node leads the key's group (X-Quorate-Route: redirect)",
+                &[&LOCATION],
+                &[],
+            )
+            .errors(&[ErrorKind::BadKey, ErrorKind::UnknownNamespace, ErrorKind::NotFound])
+    }
+
+    /// Fails with a redirect to the leader, if the client requested one and another node is the leader.
+    fn check_route(&self, node: &ClusterNode, parts: &Parts) -> Result<(), KeyRejection> {
         match parts.headers.get(ROUTE).map(HeaderValue::as_bytes) {
-            None | Some(b"forward") => return Ok(None),
+            None | Some(b"forward") => return Ok(()),
             Some(b"redirect") => {}
-            Some(_) => return Err(bad_request("X-Quorate-Route must be forward or redirect")),
+            Some(_) => return Err(bad_request("X-Quorate-Route must be forward or redirect").into()),
         }
         let Some((_, leader)) = node.leader_of(&self.target.key).filter(|(id, _)| *id != node.id()) else {
-            return Ok(None);
+            return Ok(());
         };
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-        let location =
-            HeaderValue::from_str(&format!("{}://{leader}{path}", node.http_scheme())).map_err(|_| {
-                Error::not_applied(
-                    ErrorKind::Internal,
-                    "cannot redirect to the leader: its address is not a valid Location header",
-                )
-            })?;
-        Ok(Some((StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, location)]).into_response()))
+        let url = HeaderValue::from_str(&format!("{}://{leader}{path}", node.http_scheme()));
+        let detail = "cannot redirect to the leader: its address is not a valid Location header";
+        Err(KeyRejection::Redirect(url.map_err(|_| Error::not_applied(ErrorKind::Internal, detail))?))
     }
+}
 
-    pub(crate) async fn write(self, app: &AppState, edit: WriteOperation, condition: Condition) -> ApiResult {
+impl FromRequestParts<AppState> for KeyRead {
+    type Rejection = KeyRejection;
+
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, KeyRejection> {
+        let request = KeyRequest::parse(&app.node, parts)?;
+        request.caller.check_key("get", KeyAccess::READ, &request.target.key)?;
+        let cached = etag::cached_versions(&parts.headers)?;
+        request.check_route(&app.node, parts)?;
+        Ok(Self { request, cached })
+    }
+}
+
+impl Input for KeyRead {
+    fn declare(route: Route) -> Route {
+        KeyRequest::declare(route)
+            .params(&[&CONSISTENCY, &MAX_STALENESS, &IF_NONE_MATCH, &FILL_LEASE, &WAIT, &REFRESH])
+            .response(304, "The client's cached version is current", HIT_HEADERS, &[])
+            .errors(&[ErrorKind::Miss, ErrorKind::TooStale, ErrorKind::OriginFailed])
+    }
+}
+
+impl FromRequestParts<AppState> for KeyWrite {
+    type Rejection = KeyRejection;
+
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, KeyRejection> {
+        let request = KeyRequest::parse(&app.node, parts)?;
+        let KeyRequest { caller, target, .. } = &request;
+        if !caller.any_selector(|selector| selector.allows_stored_key(KeyAccess::WRITE, &target.key)) {
+            return Err(Denied::Forbidden("this user may not write this key".into()).into());
+        }
+        let fence = parse_fence(&parts.headers, caller, target.key.namespace())?;
+        let fill = fill_lease::parse_fill_token(&parts.headers)?;
+        let idempotency_key = idempotency::parse_idempotency_key(&parts.headers, caller)?;
+        let condition = etag::put_condition(&parts.headers)?;
+        request.check_route(&app.node, parts)?;
+        Ok(Self { request, condition, fence, fill, idempotency_key })
+    }
+}
+
+impl Input for KeyWrite {
+    fn declare(route: Route) -> Route {
+        use ErrorKind::{DiskFull, InvalidValue, QuotaExceeded, StaleFence, VersionMismatch};
+        let route = KeyRequest::declare(route)
+            .params(&[&IF_MATCH, &parameters::FENCE, &IDEMPOTENCY_KEY, &FILL_TOKEN])
+            .errors(&[VersionMismatch, StaleFence, QuotaExceeded, DiskFull, InvalidValue]);
+        if route.method != Method::PUT {
+            return route;
+        }
+        route
+            .params(&[&IF_ABSENT])
+            .json_response(201, "The entry was created", WRITTEN_HEADERS, "Written")
+            .json_response(200, "The entry was replaced", WRITTEN_HEADERS, "Written")
+    }
+}
+
+impl KeyWrite {
+    pub(crate) async fn write(self, app: &AppState, edit: WriteOperation) -> ApiResult {
+        let condition = self.condition;
         let has_conditions =
             self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None;
         match (self.fill.filter(|_| !has_conditions), &edit) {
@@ -100,18 +198,18 @@ impl KeyRequest {
             (Some(token), WriteOperation::Delete) => return self.renew_lease(app, token, 0).await,
             _ => {}
         }
-        let command = edit.command(self.target.key.clone(), condition);
-        self.caller.check_command(&command)?;
+        let command = edit.command(self.request.target.key.clone(), condition);
+        self.request.caller.check_command(&command)?;
         let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
-            (None, None, None, _) => app.node.write(command.clone(), self.deadline).await?,
+            (None, None, None, _) => app.node.write(command.clone(), self.request.deadline).await?,
             (None, None, Some(name), _) => {
-                app.node.write_idempotent(command.clone(), name, self.deadline).await?
+                app.node.write_idempotent(command.clone(), name, self.request.deadline).await?
             }
             (Some(fence), None, None, _) => {
-                app.node.locks().write_fenced(vec![command.clone()], fence, self.deadline).await?
+                app.node.locks().write_fenced(vec![command.clone()], fence, self.request.deadline).await?
             }
             (None, Some(token), None, Command::Set(set)) if condition == Condition::None => {
-                app.node.fill_leases().write_filled(set.clone(), token, self.deadline).await?
+                app.node.fill_leases().write_filled(set.clone(), token, self.request.deadline).await?
             }
             (_, Some(_), ..) => {
                 return Err(bad_request(
@@ -123,15 +221,15 @@ impl KeyRequest {
             _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
         };
         let meta = ResponseMeta::from_write(&result);
-        match response::from_write(&self.target, &command, &result) {
+        match response::from_write(&self.request.target, &command, &result) {
             Ok(response) => response.into_response(&meta),
-            Err(rejected) => Ok((meta.headers(), crate::problem::ApiError(rejected)).into_response()),
+            Err(rejected) => Ok((meta.headers(), ApiError(rejected)).into_response()),
         }
     }
 
     /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.
     async fn renew_lease(self, app: &AppState, token: FillToken, ttl_ms: u64) -> ApiResult {
-        let key = &self.target.key;
+        let key = &self.request.target.key;
         let ttl = Duration::from_millis(ttl_ms);
         if ttl > REQUEST_TIMEOUT_MAX {
             let limit = REQUEST_TIMEOUT_MAX.as_millis();
@@ -139,23 +237,18 @@ impl KeyRequest {
                 format!("ttl_ms is {ttl_ms}, but a fill lease lasts at most {limit} ms; renew it more often");
             return Err(invalid_value(detail).into());
         }
-        self.caller.check_key(
+        self.request.caller.check_key(
             if ttl_ms == 0 { "cache.release" } else { "cache.renew" },
             KeyAccess::WRITE,
             key,
         )?;
-        let result = app.node.fill_leases().renew(key, token, ttl, self.deadline).await?;
+        let result = app.node.fill_leases().renew(key, token, ttl, self.request.deadline).await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 
     /// Deletes the key and records for `ttl_ms` that it is absent at the origin (negative caching).
-    pub(crate) async fn write_absent(
-        self,
-        app: &AppState,
-        ttl_ms: u64,
-        tags: Tags,
-        condition: Condition,
-    ) -> ApiResult {
+    pub(crate) async fn write_absent(self, app: &AppState, ttl_ms: u64, tags: Tags) -> ApiResult {
+        let condition = self.condition;
         if self.fence.is_some() || self.idempotency_key.is_some() || condition != Condition::None {
             return Err(bad_request(
                 "a PUT with `absent: true` (negative caching) cannot be combined with If-Match, \
@@ -163,24 +256,19 @@ impl KeyRequest {
             )
             .into());
         }
-        let command = Command::Delete(Delete { key: self.target.key.clone(), condition });
-        self.caller.check_command(&command)?;
+        let command = Command::Delete(Delete { key: self.request.target.key.clone(), condition });
+        self.request.caller.check_command(&command)?;
         let result = app
             .node
             .fill_leases()
-            .write_absent(&self.target.key, ttl_ms, tags, self.fill, self.deadline)
+            .write_absent(&self.request.target.key, ttl_ms, tags, self.fill, self.request.deadline)
             .await?;
         Ok((StatusCode::NO_CONTENT, ResponseMeta::from_write(&result).headers()).into_response())
     }
 }
 
-pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcome> {
-    let request = KeyRequest::parse(&app.node, parts)?;
+pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRead) -> Result<ReadOutcome> {
     let (consistency, max_staleness) = request.query.freshness()?;
-    let known = etag::cached_versions(&parts.headers)?;
-    if let Some(redirect) = request.redirect(&app.node, parts)? {
-        return Ok(ReadOutcome::Response(redirect));
-    }
     let mut read =
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
     let fill_request = fill_lease::parse_fill_options(&request.query)?;
@@ -207,7 +295,7 @@ pub(crate) async fn read_key(app: &AppState, parts: &Parts) -> Result<ReadOutcom
         }
     };
     // All uncached values share one version, so an ETag cannot validate the client's copy.
-    let known = known.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
+    let known = cached.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
     loaded.complete(&mut found);
     match &found.entry {
         None => Ok(ReadOutcome::Response(response::miss_response(&found, lease))),

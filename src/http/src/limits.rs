@@ -1,6 +1,5 @@
 //! Limits, timeouts and intervals of the HTTP API.
 
-use quorate_common::limits::LOG_FILTER_BYTES_MAX;
 use std::time::Duration;
 
 /// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in
@@ -25,8 +24,9 @@ pub const REDIS_COMMANDS_MAX: usize = 10_000;
 pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
-/// How long an HTTP client may take to send the head of a request, or stay idle between two requests.
-pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an HTTP client may take to send the head of a request, or stay idle between two requests. A load
+/// balancer must close an idle connection first, and the common ones wait for 60 to 600 seconds.
+pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(620);
 /// Longest head of an HTTP request, in bytes. It fits the longest key in base64.
 pub const HTTP_HEAD_BYTES_MAX: usize = 96 << 10;
 /// How long requests in flight may take to finish when the HTTP listener stops.
@@ -36,14 +36,11 @@ pub const HTTP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HTTP_LINGER_BYTES_MAX: usize = 64 << 20;
 /// How long it may take to read and discard a refused body.
 pub const HTTP_LINGER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest body of `PUT /v1/log`, in bytes: the longest filter as a JSON string in which every byte is
-/// escaped.
-pub const LOG_FILTER_BODY_BYTES_MAX: usize = LOG_FILTER_BYTES_MAX * 6 + 1024;
 /// Keys in one page of `GET /v1/kv/{ns}` unless the client says otherwise.
 pub const SCAN_LIMIT_DEFAULT: usize = 100;
 /// Maximum number of keys that a client may request in one page.
 pub const SCAN_LIMIT_MAX: usize = 1000;
-/// How long a watch stream may continue after its node starts to shut down, or its token becomes invalid.
+/// How long a watch stream may continue after its node becomes unable to serve, or its token becomes invalid.
 pub const WATCH_ENDS_WITHIN: Duration = Duration::from_secs(5);
 /// Maximum number of arguments of `FUNCTION` in an import request.
 pub const IMPORT_FUNCTION_ARGUMENTS_MAX: usize = 3;

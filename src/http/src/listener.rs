@@ -33,6 +33,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::AppState;
 use crate::limits::{
     HTTP_HEAD_BYTES_MAX, HTTP_HEAD_TIMEOUT, HTTP_QUEUED_BODIES_DIVISOR, HTTP_QUEUED_BODY_BYTES_MIN,
     HTTP_STOP_TIMEOUT,
@@ -44,7 +45,7 @@ use crate::middleware::body_queue::BodyQueue;
 use crate::middleware::client_memory::{ChargedStream, charge_request, charge_response};
 use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
-use crate::{AppState, router, startup_router};
+use crate::router::{router, startup_router};
 
 const PROTOCOL: &str = "http";
 const TOO_MANY_CONNECTIONS: &[u8] =

@@ -107,6 +107,9 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::Conflict => (S::CONFLICT, "conflict", "Conflict with the cluster's current state"),
         ErrorKind::Locked => (S::LOCKED, "locked", "The lock is held by another owner"),
         ErrorKind::VersionMismatch => (S::PRECONDITION_FAILED, "version-mismatch", "Precondition failed"),
+        ErrorKind::StaleFence => {
+            (S::PRECONDITION_FAILED, "stale-fence", "The lock has expired or has a new owner")
+        }
         ErrorKind::TooLarge => (S::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
         ErrorKind::MediaType => (S::UNSUPPORTED_MEDIA_TYPE, "media-type", "Unsupported media type"),
         ErrorKind::InvalidValue => (S::UNPROCESSABLE_ENTITY, "invalid-value", "Invalid value"),
@@ -151,7 +154,7 @@ impl IntoResponse for ApiError {
     }
 }
 
-fn add_headers(headers: &mut HeaderMap, error: &Error) {
+pub(crate) fn add_headers(headers: &mut HeaderMap, error: &Error) {
     if let (ErrorKind::VersionMismatch, Some(version)) = (error.kind, error.current_version) {
         headers.insert(header::ETAG, etag::from_version(version));
     }
@@ -186,7 +189,7 @@ pub(crate) fn render(response: &mut Response, error: &Error, request_id: &str) {
 mod tests {
     use super::*;
 
-    const KINDS: [(ErrorKind, u16); 33] = [
+    const KINDS: [(ErrorKind, u16); 34] = [
         (ErrorKind::BadRequest, 400),
         (ErrorKind::BadKey, 400),
         (ErrorKind::Miss, 404),
@@ -205,6 +208,7 @@ mod tests {
         (ErrorKind::OperationRunning, 409),
         (ErrorKind::Conflict, 409),
         (ErrorKind::VersionMismatch, 412),
+        (ErrorKind::StaleFence, 412),
         (ErrorKind::TooLarge, 413),
         (ErrorKind::MediaType, 415),
         (ErrorKind::InvalidValue, 422),

@@ -13,7 +13,7 @@ use crate::limits::QUERY_PARAMETERS_MAX;
 use crate::problem::bad_request;
 
 /// The decoded query of a request.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {

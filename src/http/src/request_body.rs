@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use axum::body::Body;
-use axum::extract::Request;
-use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use axum::http::HeaderValue;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
@@ -14,25 +12,17 @@ use quorate_common::api_types;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::deadline::Deadline;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserializer, MapAccess, Visitor};
 use tokio::time::{Instant, timeout_at};
 
-use crate::AppState;
 use crate::limits::{BODY_PROGRESS_BYTES, JSON_ELEMENTS_MAX};
 use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
 
 /// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large
-/// body extends the deadline. Afterwards the body shares the result, so a handler that is repeated can read
-/// it again.
-pub(crate) async fn read(body: &mut Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
-    let bytes = receive(body, bytes_max, deadline).await?;
-    *body = Body::from(bytes.clone());
-    Ok(bytes)
-}
-
-async fn receive(body: &mut Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
+/// body extends the deadline.
+pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
     let mut deadline = Deadline::new(deadline);
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
@@ -58,22 +48,15 @@ async fn receive(body: &mut Body, bytes_max: usize, deadline: Instant) -> Result
     Ok(bytes.into())
 }
 
-pub(crate) async fn read_json(
-    headers: &HeaderMap,
-    body: &mut Body,
-    bytes_max: usize,
-    deadline: Instant,
-) -> Result<Bytes> {
-    expect_json(headers)?;
-    let text = read(body, bytes_max, deadline).await?;
-    let elements = if text.len() > JSON_ELEMENTS_MAX { count_elements(&text) } else { 0 };
+pub(crate) fn check_element_count(text: &[u8]) -> Result<()> {
+    let elements = if text.len() > JSON_ELEMENTS_MAX { count_elements(text) } else { 0 };
     if elements > JSON_ELEMENTS_MAX {
         let detail = format!(
             "the JSON body has {elements} elements, and the limit is {JSON_ELEMENTS_MAX}; send large documents to /v1/raw"
         );
         return Err(Error::not_applied(ErrorKind::TooLarge, detail));
     }
-    Ok(text)
+    Ok(())
 }
 
 /// Returns an upper bound on the number of array elements and object fields, without parsing them.
@@ -91,25 +74,6 @@ fn count_elements(json: &[u8]) -> usize {
         }
     }
     count
-}
-
-pub(crate) async fn read_object<T: DeserializeOwned>(
-    app: &AppState,
-    request: Request,
-    deadline: Instant,
-) -> Result<T> {
-    let (parts, mut body) = request.into_parts();
-    read_object_of(app, &parts, &mut body, deadline).await
-}
-
-pub(crate) async fn read_object_of<T: DeserializeOwned>(
-    app: &AppState,
-    parts: &Parts,
-    body: &mut Body,
-    deadline: Instant,
-) -> Result<T> {
-    let text = read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    object(&text)
 }
 
 /// Parses a JSON object. Anything else is a `bad-request`, and so are unknown, missing and repeated fields.
@@ -151,19 +115,12 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for UniqueFields<V> {
     }
 }
 
-/// Rejects content types other than JSON. A missing type and the default type of `curl -d` count as JSON.
-fn expect_json(headers: &HeaderMap) -> Result<()> {
-    let Some(content_type) = headers.get(header::CONTENT_TYPE) else { return Ok(()) };
+/// Returns whether a content type is JSON. The default type of `curl -d` counts as JSON.
+pub(crate) fn is_json(content_type: &HeaderValue) -> bool {
     let normal = content_type.to_str().map(api_types::normalize_media_type).unwrap_or_default();
     let essence = normal.split(';').next().unwrap_or_default();
-    match essence {
-        "application/json" | "text/json" | "application/x-www-form-urlencoded" => Ok(()),
-        other if other.ends_with("+json") => Ok(()),
-        _ => Err(Error::not_applied(
-            ErrorKind::MediaType,
-            "unsupported content type: expected application/json",
-        )),
-    }
+    matches!(essence, "application/json" | "text/json" | "application/x-www-form-urlencoded")
+        || essence.ends_with("+json")
 }
 
 /// Returns serde's message, shortened because it may quote a long field name or list many fields.
@@ -188,7 +145,6 @@ fn too_large(bytes_max: usize) -> Error {
 mod tests {
     use std::time::Duration;
 
-    use axum::http::HeaderValue;
     use futures_util::stream;
 
     use super::*;
@@ -209,21 +165,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_up_to_the_limit_is_read() {
-        assert_eq!(read(&mut Body::from("abcd"), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
-        assert_eq!(read(&mut chunked(&["ab", "cd"]), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(Body::from("abcd"), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
+        assert_eq!(read(chunked(&["ab", "cd"]), 4, far_deadline()).await, Ok(Bytes::from("abcd")));
     }
 
     #[tokio::test]
     async fn oversized_body_is_rejected_with_or_without_content_length() {
-        for mut body in [Body::from("abcde"), chunked(&["ab", "cd", "e"])] {
-            assert_eq!(read(&mut body, 4, far_deadline()).await.unwrap_err().kind, ErrorKind::TooLarge);
+        for body in [Body::from("abcde"), chunked(&["ab", "cd", "e"])] {
+            assert_eq!(read(body, 4, far_deadline()).await.unwrap_err().kind, ErrorKind::TooLarge);
         }
     }
 
     #[tokio::test]
     async fn stalled_body_times_out() {
-        let mut silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
-        assert_eq!(read(&mut silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
+        let silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
+        assert_eq!(read(silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
     }
 
     #[test]
@@ -244,17 +200,13 @@ mod tests {
 
     #[test]
     fn media_types_that_are_not_json_are_refused() {
-        let check = |name: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(name));
-            expect_json(&headers)
-        };
+        let check = |name| is_json(&HeaderValue::from_static(name));
         for good in ["application/json", "Application/JSON; charset=utf-8", "application/merge-patch+json"] {
-            assert!(check(good).is_ok(), "{good}");
+            assert!(check(good), "{good}");
         }
-        assert!(check("application/x-www-form-urlencoded").is_ok());
+        assert!(check("application/x-www-form-urlencoded"));
         for bad in ["text/plain", "application/xml", "", "image/json"] {
-            assert_eq!(check(bad).unwrap_err().kind, ErrorKind::MediaType, "{bad}");
+            assert!(!check(bad), "{bad}");
         }
     }
 }

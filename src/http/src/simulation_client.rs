@@ -11,9 +11,10 @@ use hyper::{Request, Response};
 use quorate_client::{PeerClient, PeerError, ResponseBody};
 use quorate_cluster::ClusterNode;
 
+use crate::AppState;
 use crate::metrics::HttpMetrics;
 use crate::middleware::InstrumentedRouter;
-use crate::{AppState, router};
+use crate::router::router;
 
 /// An HTTP client that sends every request to one node in the same process.
 pub struct NodeInProcess(InstrumentedRouter);

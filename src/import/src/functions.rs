@@ -25,7 +25,7 @@ pub(crate) async fn load_library(
     }
     arguments.push(code);
     match function_command(client, namespace, &arguments).await {
-        Err(ClientError::Rejected(problem)) if problem.detail.starts_with("ERR Library '") => {
+        Err(ClientError::Rejected(problem)) if problem.kind() == "conflict" => {
             warn(&format!(
                 "{} and was kept; --replace overwrites it",
                 problem.detail.trim_start_matches("ERR ")

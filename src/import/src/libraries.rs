@@ -91,7 +91,9 @@ impl Importer<'_> {
                         self.sender.record_other_change();
                         loaded.push(name);
                     }
-                    Err(ClientError::Rejected(problem)) if problem.kind() == "invalid-value" => {
+                    Err(ClientError::Rejected(problem))
+                        if matches!(problem.kind(), "invalid-value" | "conflict") =>
+                    {
                         problems.push(format!("library \"{name}\": {}", problem.detail));
                         to_load.push((name, code));
                     }

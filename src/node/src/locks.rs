@@ -142,7 +142,7 @@ impl Locks<'_> {
     /// reply.
     ///
     /// # Errors
-    /// `version-mismatch`, not applied, if the lock has expired or has a new owner. A failure to read the
+    /// `stale-fence`, not applied, if the lock has expired or has a new owner. A failure to read the
     /// lock is not applied either. Otherwise as for [`Node::write`].
     pub async fn write_fenced(
         &self,
@@ -167,7 +167,7 @@ impl Locks<'_> {
     /// choice.
     ///
     /// # Errors
-    /// `version-mismatch` if the token is stale, and the errors of any write.
+    /// `stale-fence` if the token is stale, and the errors of any write.
     pub async fn branch_fenced(&self, branch: &Branch, fence: &Fence, deadline: Instant) -> Result<WriteOk> {
         loop {
             let mut watched = self.check_fence(fence, deadline).await?;
@@ -192,7 +192,7 @@ impl Locks<'_> {
         let Some(current) = current.filter(is_own) else {
             let detail =
                 format!("fencing token {} is stale: the lock has expired or has a new owner", fence.number);
-            return Err(Error::not_applied(ErrorKind::VersionMismatch, detail).group(found.group));
+            return Err(Error::not_applied(ErrorKind::StaleFence, detail).group(found.group));
         };
         Ok(current.unchanged(&fence.lock))
     }

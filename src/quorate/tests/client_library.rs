@@ -120,7 +120,7 @@ async fn fenced_write_fails_after_the_lock_changes_owner() {
         tokio::join!(client.acquire_lock("a job", "second", long, long), client.release_lock(&first));
     assert!(released.unwrap() && second.unwrap().unwrap().fence > first.fence);
     let late = client.put("report", Put::new("2").fenced_by(&first)).await.unwrap_err();
-    assert!(late.is_version_mismatch(), "{late}");
+    assert!(late.is_stale_fence(), "{late}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -49,7 +49,7 @@ async fn uncacheable_responses_are_served_but_not_stored() {
         );
         let path = format!("/v1/raw/default/{key}");
         let response = cluster.client(0).send("GET", &path, &[("If-None-Match", "\"0\"")], "").await;
-        assert_eq!((response.status, response.header("cache-control")), (200, "max-age=0"));
+        assert_eq!((response.status, response.header("cache-status")), (200, "quorate; fwd=miss"));
         assert_eq!(response.body, (next + 2).to_string());
         assert_eq!(redis.call(&format!("exists {key}")).await, ":0");
     }

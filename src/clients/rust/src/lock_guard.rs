@@ -113,10 +113,7 @@ impl LockGuard {
     /// [`LockError::Lost`] if it has not, and otherwise as for [`Client::put`].
     pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, LockError> {
         match self.client.put(key, put.into().fenced_by(&self.lock)).await {
-            // A failed condition of the write itself has the same problem type.
-            Err(ClientError::Rejected(problem)) if problem.detail.starts_with("fencing token") => {
-                Err(LockError::Lost(self.lock.name.clone()))
-            }
+            Err(error) if error.is_stale_fence() => Err(LockError::Lost(self.lock.name.clone())),
             result => Ok(result?),
         }
     }

@@ -7,9 +7,11 @@ use std::path::Path as FilePath;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
+use quorate_cluster::Starting;
 use tower::ServiceExt;
 
 use super::*;
+use crate::router::startup_router;
 
 /// Headers that prevent framing, MIME sniffing, referrer leaks and stale caching.
 const EXPECTED_HEADERS: [(&str, &str); 5] = [
@@ -25,7 +27,7 @@ async fn fetch(path: &str, known: Option<&str>) -> Response {
     if let Some(tag) = known {
         request = request.header(header::IF_NONE_MATCH, tag);
     }
-    routes::<()>().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+    startup_router(Starting::new()).oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
 }
 
 fn text(name: &str) -> &'static str {
@@ -40,7 +42,8 @@ fn scripts() -> impl Iterator<Item = (&'static str, &'static str)> {
 #[tokio::test]
 async fn each_file_has_content_type_etag_and_security_headers() {
     for (name, _) in FILES {
-        let response = fetch(&format!("/console/{name}"), None).await;
+        let path = if *name == INDEX { "/console".to_owned() } else { format!("/console/{name}") };
+        let response = fetch(&path, None).await;
         assert_eq!(response.status(), StatusCode::OK, "{name}");
         let headers = response.headers();
         assert_eq!(headers[header::CONTENT_TYPE], media_type(name));
@@ -49,33 +52,31 @@ async fn each_file_has_content_type_etag_and_security_headers() {
         }
         let tag = headers[header::ETAG].to_str().unwrap().to_owned();
         for known in [tag.clone(), format!("W/{tag}"), format!("\"x\", {tag}"), "*".to_owned()] {
-            assert_eq!(
-                fetch(&format!("/console/{name}"), Some(&known)).await.status(),
-                StatusCode::NOT_MODIFIED
-            );
+            assert_eq!(fetch(&path, Some(&known)).await.status(), StatusCode::NOT_MODIFIED);
         }
-        assert_eq!(fetch(&format!("/console/{name}"), Some("\"x\"")).await.status(), StatusCode::OK);
+        assert_eq!(fetch(&path, Some("\"x\"")).await.status(), StatusCode::OK);
     }
     let tags: BTreeSet<_> = FILES.iter().map(|(_, bytes)| fingerprint(bytes)).collect();
     assert_eq!(tags.len(), FILES.len());
 }
 
 #[tokio::test]
-async fn page_is_served_at_both_paths_and_unknown_files_are_not() {
-    for path in ["/console", "/console/"] {
-        let response = fetch(path, None).await;
-        assert_eq!(response.headers()[header::CONTENT_TYPE], "text/html; charset=utf-8", "{path}");
-    }
-    for path in ["/console/none.js", "/console/..%2fconsole.rs", "/console/a/b", "/console/APP.JS"] {
+async fn unknown_files_are_not_found() {
+    for path in ["/console/none.js", "/console/..%2fconsole.rs", "/console/APP.JS"] {
         assert_eq!(fetch(path, None).await.status(), StatusCode::NOT_FOUND, "{path}");
     }
 }
 
 #[tokio::test]
-async fn root_redirects_to_the_console() {
-    let response = fetch("/", None).await;
-    assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
-    assert_eq!(response.headers()[header::LOCATION], "/console");
+async fn other_paths_of_the_page_redirect_with_relative_links() {
+    for (path, location) in
+        [("/", "console"), ("/console/", "../console"), ("/console/index.html", "../console")]
+    {
+        let response = fetch(path, None).await;
+        assert_eq!(response.status(), StatusCode::TEMPORARY_REDIRECT);
+        assert_eq!(response.headers()[header::LOCATION], location);
+    }
+    assert!(!text(INDEX).contains("=\"/"), "the page has an absolute link");
 }
 
 #[tokio::test]
@@ -136,6 +137,6 @@ fn scripts_import_existing_files_and_avoid_html_injection() {
 #[test]
 fn page_references_every_script() {
     for (name, _) in scripts() {
-        assert!(text(INDEX).contains(&format!("\"/console/{name}\"")), "{name}");
+        assert!(text(INDEX).contains(&format!("\"console/{name}\"")), "{name}");
     }
 }

@@ -4,39 +4,39 @@
 //! `POST /v1/import/{ns}/functions`.
 
 use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::extract::State;
+use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_auth::KeyAccess;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::backup_repository::BackupHead;
+use quorate_common::error::ErrorKind::{
+    BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QueueFull, QuotaExceeded,
+};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_node::errors::{invalid_value, nothing_written};
+use quorate_node::errors::nothing_written;
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};
 use serde::Serialize;
 
-use super::mirror;
-use super::operations::AdminRequest;
+use super::mirror::NamespaceWrite;
+use crate::AppState;
+use crate::extract::{AdminRequest, DataRequest, JsonBody, NamespacePath, OptionalJsonBody, RequestBody};
 use crate::limits::{IMPORT_BODY_BYTES_MAX, IMPORT_FUNCTION_ARGUMENTS_MAX};
-use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
-use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, request_body};
-
-const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
+use crate::route::RouteAccess::{Admin, Keys};
+use crate::route::parameters::REPLACE;
+use crate::route::{OCTETS, Route};
 
 /// The result of an import. Expired entries are not counted.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct ImportedView {
+struct ImportedView {
     /// Keys that were written or removed.
     written: u64,
     /// Keys that already existed and were left unchanged.
@@ -45,46 +45,110 @@ pub(crate) struct ImportedView {
     value_bytes_max: u64,
 }
 
-/// Streams a backup. If the request body is the header of a full backup, the backup is incremental.
-pub(crate) async fn backup(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, mut body) = request.into_parts();
-    let deadline = Query::parse(parts.uri.query())?.deadline(app.node.request_timeout())?;
-    let text = request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), deadline).await?;
-    let since: Option<BackupHead> = if text.is_empty() { None } else { Some(request_body::object(&text)?) };
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("/v1/backup", Admin, backup)
+            .named("backUp", "Stream a point-in-time backup of all keys")
+            .details(
+                "If the request body is the header of a full backup, the response is an incremental backup \
+                 relative to it.",
+            )
+            .response(200, "The backup", &[], &[OCTETS])
+            .errors(&[Conflict, OperationRunning]),
+        Route::get("/v1/backup/schedule", Admin, show)
+            .named("showBackupSchedule", "Show the backup schedule")
+            .returns::<BackupSchedule>("The schedule")
+            .errors(&[Miss]),
+        Route::put("/v1/backup/schedule", Admin, set)
+            .named("scheduleBackups", "Set the backup schedule")
+            .example(r#"{"location": "s3://backups/cache", "every_ms": 3600000, "keep_ms": 604800000}"#)
+            .returns::<BackupSchedule>("The schedule")
+            .errors(&[InvalidValue, Conflict, OperationRunning]),
+        Route::delete("/v1/backup/schedule", Admin, delete)
+            .named("unscheduleBackups", "Disable scheduled backups")
+            .response(204, "Scheduled backups are disabled", &[], &[])
+            .errors(&[Conflict, OperationRunning]),
+    ]
+}
+
+async fn backup(
+    State(app): State<AppState>,
+    DataRequest { deadline, .. }: DataRequest,
+    OptionalJsonBody(since): OptionalJsonBody<BackupHead>,
+) -> ApiResult {
     let backup = app.node.backups().start(since, deadline).await?;
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async {
         Some((Ok::<_, Error>(backup.next().await?), backup))
     }));
-    Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response())
+    Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response())
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    Query::parse(request.uri().query())?.deadline(app.node.request_timeout())?;
+async fn show(State(app): State<AppState>, _: AdminRequest) -> ApiResult {
     let schedule = app.node.backups().schedule();
-    let none = || Error::of_read(ErrorKind::Miss, "no backups are scheduled");
+    let none = || Error::of_read(Miss, "no backups are scheduled");
     json(&schedule.ok_or_else(none)?)
 }
 
-pub(crate) async fn set(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let schedule: BackupSchedule = request_body::read_object(&app, request, admin.deadline).await?;
+async fn set(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    JsonBody(schedule): JsonBody<BackupSchedule>,
+) -> ApiResult {
     let schedule = admin.with_deadline(app.node.backups().set_schedule(Some(schedule))).await?;
     json(&schedule)
 }
 
-pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn delete(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     admin.with_deadline(app.node.backups().set_schedule(None)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) async fn import(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let mirror::NamespaceRequest { name, query, deadline } =
-        mirror::parse_namespace_request(app, parts, KeyAccess::WRITE)?;
-    let namespace = app.node.namespace(&name)?;
+pub(super) fn import_routes() -> Vec<Route> {
+    const IMPORT_ERRORS: &[ErrorKind] = &[BadKey, InvalidValue, QuotaExceeded, DiskFull];
+    vec![
+        Route::post("/v1/import/{ns}", Keys, import)
+            .named("importEntries", "Import entries from a backup or from another store")
+            .details("Existing keys are left unchanged unless `replace` is set.")
+            .params(&[&REPLACE])
+            .returns::<ImportedView>("The numbers of keys written and skipped")
+            .errors(IMPORT_ERRORS),
+        Route::post("/v1/import/{ns}/chunks", Keys, import_chunk)
+            .named("importChunk", "Import one chunk of a large value")
+            .details(
+                "The key is written after the last chunk. A chunk may be repeated, also at another node. After a \
+                 conflict, the transfer must start again. It ends early if the response counts an existing key.",
+            )
+            .params(&[&REPLACE])
+            .returns::<ImportedView>("The numbers of keys written and skipped")
+            .errors(IMPORT_ERRORS)
+            .errors(&[Conflict]),
+        Route::post("/v1/import/{ns}/versions", Keys, raise_versions)
+            .named("raiseVersions", "Make all future versions greater than those of any earlier cluster")
+            .details("A restore begins with this, so that no earlier ETag matches a different value.")
+            .response(204, "Every group has raised its version", &[], &[])
+            .errors(IMPORT_ERRORS),
+        Route::post("/v1/import/{ns}/functions", Admin, import_functions)
+            .resolves_names(true)
+            .named("importFunctions", "Load or delete function libraries")
+            .details(
+                "Executes the Redis command `FUNCTION`. The body is its arguments, each preceded by its length as \
+                 a varint. The error is `conflict` if the library exists.",
+            )
+            .response(204, "The command succeeded", &[], &[])
+            .errors(&[InvalidValue, Conflict, QuotaExceeded, DiskFull, QueueFull]),
+    ]
+}
+
+async fn raise_versions(State(app): State<AppState>, request: NamespaceWrite) -> ApiResult {
+    app.node.raise_versions(request.id, request.deadline).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+async fn import(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
+    let NamespaceWrite { id: namespace, query, deadline, .. } = request;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
-    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
     let prepare = |copied: CopiedKey| {
         // Only memory limits a collection.
@@ -99,13 +163,11 @@ pub(crate) async fn import(app: &AppState, parts: &Parts, body: &mut Body) -> Ap
     respond(app.node.import(keys, replaces, deadline).await?, values_max)
 }
 
-pub(crate) async fn import_chunk(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let mirror::NamespaceRequest { name, query, deadline } =
-        mirror::parse_namespace_request(app, parts, KeyAccess::WRITE)?;
-    let namespace = app.node.namespace(&name)?;
+async fn import_chunk(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
+    let NamespaceWrite { id: namespace, query, deadline, .. } = request;
     let replaces = query.flag("replace")?;
     let values_max = app.node.config().value_max;
-    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, deadline).await?;
+    let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let mut chunk = ImportChunk::decode(body).map_err(invalid_import)?;
     check_string_len(&chunk.key.key, chunk.string_bytes, values_max)?;
     chunk.key = into_namespace(chunk.key, namespace)?;
@@ -114,11 +176,14 @@ pub(crate) async fn import_chunk(app: &AppState, parts: &Parts, body: &mut Body)
 
 /// Executes the Redis command `FUNCTION`. Unlike `/v1/redis`, this takes the name of a namespace, and binary
 /// arguments.
-pub(crate) async fn import_functions(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let namespace = app.node.namespace(&mirror::namespace_name(&parts.uri)?)?;
-    let caller = auth::caller(&parts.extensions)?;
-    let body = request_body::read(body, IMPORT_BODY_BYTES_MAX, admin.deadline).await?;
+async fn import_functions(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    NamespacePath(name): NamespacePath,
+    body: RequestBody,
+) -> ApiResult {
+    let namespace = app.node.namespace(&name)?;
+    let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
     // The libraries are stored in the meta group, so no data group would notice a deleted namespace.
     let key = Key::new(namespace, b"").map_err(Error::internal)?;
@@ -127,12 +192,13 @@ pub(crate) async fn import_functions(app: &AppState, parts: &Parts, body: &mut B
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     // A transaction, so that a refused `SELECT` cannot send the library to another database.
+    let caller = admin.caller.clone();
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };
     let replies = admin.with_deadline(async { Ok(redis.run_json(commands).await) }).await?;
     match replies.iter().find_map(|reply| reply.get("error")?.as_str()) {
         None => Ok(StatusCode::NO_CONTENT.into_response()),
-        Some(reply) => Err(function_error(reply).into()),
+        Some(reply) => Err(redis.error_of(reply).unwrap_or_else(|| function_error(reply)).into()),
     }
 }
 
@@ -145,15 +211,10 @@ fn function_command(mut input: Decoder) -> std::result::Result<Vec<Bytes>, Decod
     Ok(command)
 }
 
-/// Converts an error reply of `FUNCTION`. Codes other than those named here mean that the cluster is
-/// unavailable.
+/// Converts an error reply for which `FUNCTION` itself is at fault.
 fn function_error(reply: &str) -> Error {
-    match reply.split(' ').next() {
-        Some("ERR" | "EXECABORT" | "NOPERM") => invalid_value(reply),
-        Some("OOM") => Error::not_applied(ErrorKind::QuotaExceeded, reply),
-        Some("UNKNOWN") => Error::unknown(ErrorKind::Timeout, reply),
-        _ => Error::not_applied(ErrorKind::NoLeader, reply),
-    }
+    let exists = reply.starts_with("ERR Library '") && reply.ends_with("already exists");
+    Error::not_applied(if exists { Conflict } else { InvalidValue }, reply)
 }
 
 fn check_string_len(key: &Key, len: u64, values_max: usize) -> Result<()> {
@@ -170,7 +231,7 @@ fn into_namespace(copied: CopiedKey, namespace: NamespaceId) -> Result<CopiedKey
         return Ok(copied);
     }
     let key = Key::new(namespace, copied.key.user_key());
-    let key = key.map_err(|error| Error::not_applied(ErrorKind::BadKey, error.to_string()))?;
+    let key = key.map_err(|error| Error::not_applied(BadKey, error.to_string()))?;
     Ok(CopiedKey { key, ..copied })
 }
 

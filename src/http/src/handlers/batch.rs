@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::pin::pin;
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use futures_util::future::join_all;
 use quorate_auth::{Caller, KeyAccess};
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -22,12 +22,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
+use crate::extract::{DataRequest, RequestBody};
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
-use crate::middleware::auth;
 use crate::problem::{ApiResult, Problem, bad_request};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
+use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, VALUES};
+use crate::route::{Route, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
 use crate::{AppState, request_body, response};
@@ -76,16 +78,32 @@ struct Results {
     results: Vec<Box<RawValue>>,
 }
 
-pub(crate) async fn batch(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, mut body) = request.into_parts();
-    let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline(app.node.request_timeout())?;
+pub(super) fn routes() -> Vec<Route> {
+    let example = r#"{"operations": [
+        {"op": "set", "key": "user:42", "value": "Ann", "ttl_ms": 30000},
+        {"op": "incr", "key": "visits", "by": 1, "init": 0},
+        {"op": "get", "key": "user:42"}]}"#;
+    vec![
+        Route::post("/v1/batch", RouteAccess::Keys, batch)
+            // The handler repeats single operations instead.
+            .resolves_names(false)
+            .named("batch", "Execute independent operations on any keys, in order")
+            .details(
+                "At most 1,000 operations. Each has its own status, and a failure does not affect the others. \
+                 With `values=false`, reads return empty values.",
+            )
+            .params(&[&CONSISTENCY, &MAX_STALENESS, &VALUES, &PREVIEW])
+            .json_body("BatchBody", example)
+            .json_response(200, "One result for each operation", &[], "BatchResults"),
+    ]
+}
+
+async fn batch(State(app): State<AppState>, request: DataRequest, body: RequestBody) -> ApiResult {
+    let DataRequest { caller, query, deadline } = request;
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
-    let caller = auth::caller(&parts.extensions)?;
-    let text =
-        request_body::read_json(&parts.headers, &mut body, app.value_body_bytes_max(), deadline).await?;
+    let text = body.json_text(app.value_body_bytes_max()).await?;
     let batch: BatchBody<'_> = request_body::object(&text)?;
     if batch.operations.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");

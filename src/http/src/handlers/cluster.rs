@@ -1,33 +1,37 @@
 //! `/v1/cluster`: cluster status, bootstrap, membership, rebalancing, settings and events.
 
-use axum::Json;
-use axum::extract::{Request, State};
-use axum::response::IntoResponse;
+use axum::extract::State;
 use quorate_base::NodeId;
 use quorate_cluster::TinyMemory;
-use quorate_common::api_types::{Event, NodeSpec, NodeView};
+use quorate_common::api_types::{
+    ClusterView, Event, HistoryView, NodeSpec, NodeView, RebalanceSettings, RebalanceView, SettingsView,
+};
+use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNode};
 use quorate_node::errors::partly_applied;
 use serde::{Deserialize, Serialize};
 
-use super::operations::{self, AdminRequest};
+use super::operations::operation_response;
+use crate::AppState;
+use crate::extract::{AdminRequest, JsonBody, NodePath, OptionalJsonBody, RequestBody};
 use crate::problem::{ApiResult, bad_request};
+use crate::request_body::UniqueFields;
 use crate::response::json;
-use crate::{AppState, request_body};
-
-const NODE_SEGMENT: usize = 3;
+use crate::route::Route;
+use crate::route::RouteAccess::Admin;
+use crate::route::parameters::{HISTORY_NODE, REPLICATION_FACTOR};
 
 /// The body of `POST /v1/cluster/init`.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct InitBody {
+struct InitBody {
     peers: Vec<String>,
 }
 
 /// The response to `POST /v1/cluster/init`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct InitResponse {
+struct InitResponse {
     created: bool,
     cluster_id: String,
 }
@@ -36,7 +40,7 @@ pub(crate) struct InitResponse {
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AddNodeBody {
+struct AddNodeBody {
     /// The node id, 1 or greater.
     #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
     id: NodeId,
@@ -55,7 +59,7 @@ pub(crate) struct AddNodeBody {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DrainBody {
+struct DrainBody {
     /// Whether to move all data replicas off the node.
     drained: bool,
 }
@@ -63,36 +67,77 @@ pub(crate) struct DrainBody {
 /// The cluster's nodes.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Nodes {
+struct Nodes {
     nodes: Vec<NodeView>,
 }
 
 /// The recent events of the cluster, newest first.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Events {
+struct Events {
     events: Vec<Event>,
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/cluster", Admin, show).named("showCluster", "Show the cluster").returns::<ClusterView>("The cluster"),
+        Route::post("/v1/cluster/init", Admin, init)
+            .named("initCluster", "Bootstrap a cluster from this node and its peers")
+            .details("If the cluster already exists, nothing changes and the response has `created: false`.")
+            .returns::<InitResponse>("The cluster exists")
+            .errors(&[Conflict]),
+        Route::get("/v1/cluster/rebalance", Admin, rebalancing)
+            .named("showRebalancing", "Show the automatic rebalancing of replicas and leaders")
+            .params(&[&REPLICATION_FACTOR])
+            .returns::<RebalanceView>("The planned moves and their reasons")
+            .errors(&[InvalidValue]),
+        Route::put("/v1/cluster/rebalance", Admin, configure_rebalancing)
+            .named("configureRebalancing", "Pause or resume rebalancing, or change the replication factor")
+            .example(r#"{"paused": true}"#)
+            .returns::<RebalanceSettings>("The new settings")
+            .errors(&[InvalidValue, OperationRunning]),
+        Route::get("/v1/cluster/history", Admin, history)
+            .named("showHistory", "Show the metrics of the last hour")
+            .details("Nodes copy each other's history, so it includes nodes that are down now.")
+            .params(&[&HISTORY_NODE])
+            .returns::<HistoryView>("The metrics per period")
+            .errors(&[UnknownNode]),
+        Route::get("/v1/cluster/events", Admin, events)
+            .named("listEvents", "List recent elections, membership changes, repairs and changes of settings")
+            .returns::<Events>("The events, newest first"),
+        Route::get("/v1/cluster/config", Admin, settings)
+            .named("showSettings", "Show the settings of all nodes, and their sources")
+            .returns::<SettingsView>("The settings"),
+        Route::patch("/v1/cluster/config", Admin, change_settings)
+            .named("changeSettings", "Change settings in the whole cluster, without a restart")
+            .details("Values are written as for the flags. `null` selects the value that each node was started with.")
+            .json_body("SettingChanges", r#"{"snapshot-rate": "200MiB"}"#)
+            .json_response(200, "The changes that were made", &[], "SettingChanges")
+            .errors(&[InvalidValue, Conflict, OperationRunning]),
+        Route::post("/v1/cluster/verify", Admin, verify)
+            .named("verifyCluster", "Compare the replicas of every group")
+            .details("When the operation is done, `consistency` in `GET /v1/cluster` has the result.")
+            .long_running(),
+    ]
+}
+
+async fn show(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     json(&admin.with_deadline(app.node.status().cluster()).await?)
 }
 
-pub(crate) async fn init(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, mut body) = request.into_parts();
-    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let text =
-        request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), admin.deadline).await?;
-    let InitBody { peers } = if text.is_empty() { InitBody::default() } else { request_body::object(&text)? };
+async fn init(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    OptionalJsonBody(body): OptionalJsonBody<InitBody>,
+) -> ApiResult {
+    let InitBody { peers } = body.unwrap_or_default();
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
     let view = admin.with_deadline(app.node.status().cluster()).await;
     let cluster_id = view.map_err(partly_applied)?.cluster_id;
-    Ok(Json(InitResponse { created, cluster_id }).into_response())
+    json(&InitResponse { created, cluster_id })
 }
 
-pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn rebalancing(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let parse = |text: &str| {
         let detail = || format!("replication_factor must be a positive integer, got {text:?}");
         text.parse().map_err(|_| bad_request(detail()))
@@ -101,73 +146,98 @@ pub(crate) async fn rebalancing(State(app): State<AppState>, request: Request) -
     json(&admin.with_deadline(app.node.rebalancer().status(factor)).await?)
 }
 
-pub(crate) async fn configure_rebalancing(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let settings = request_body::read_object(&app, request, admin.deadline).await?;
+async fn configure_rebalancing(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    JsonBody(settings): JsonBody<RebalanceSettings>,
+) -> ApiResult {
     json(&admin.with_deadline(app.node.rebalancer().configure(settings)).await?)
 }
 
-pub(crate) async fn history(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn history(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let parse =
         |text: &str| text.parse().map_err(|_| bad_request(format!("node must be a node id, got {text:?}")));
     json(&app.node.history().last_hour(admin.query.get("node").map(parse).transpose()?)?)
 }
 
-pub(crate) async fn events(State(app): State<AppState>, request: Request) -> ApiResult {
-    AdminRequest::parse(&app.node, request.uri())?;
+async fn events(State(app): State<AppState>, _: AdminRequest) -> ApiResult {
     json(&Events { events: app.node.events().recent().await })
 }
 
-pub(crate) async fn settings(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn settings(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     json(&admin.with_deadline(app.node.settings().show()).await?)
 }
 
-pub(crate) async fn change_settings(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let request_body::UniqueFields(changes) =
-        request_body::read_object(&app, request, admin.deadline).await?;
+async fn change_settings(State(app): State<AppState>, admin: AdminRequest, body: RequestBody) -> ApiResult {
+    let UniqueFields(changes) = body.object(&app).await?;
     admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.deadline)).await?;
     json(&changes)
 }
 
-pub(crate) async fn verify(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn verify(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let operation = admin.with_deadline(app.node.consistency_checks().start()).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }
 
-pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn node_routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/cluster/nodes", Admin, nodes)
+            .named("listNodes", "List the nodes")
+            .returns::<Nodes>("The nodes"),
+        Route::get("/v1/cluster/nodes/{node}", Admin, node)
+            .named("showNode", "Show a node")
+            .returns::<NodeView>("The node"),
+        Route::post("/v1/cluster/nodes", Admin, add_node)
+            .named("addNode", "Add a node with this id and these addresses")
+            .example(r#"{"id": 4, "http": "10.0.0.4:7070", "peer": "10.0.0.4:7170", "zone": "b"}"#)
+            .returns::<NodeView>("The added node")
+            .errors(&[InvalidValue, Conflict, OperationRunning]),
+        Route::put("/v1/cluster/nodes/{node}", Admin, drain_node)
+            .named("drainNode", "Drain a node of its replicas, or stop draining it")
+            .details("Returns immediately. The node is drained once it is no longer a voter of any group.")
+            .example(r#"{"drained": true}"#)
+            .returns::<DrainBody>("The new setting")
+            .errors(&[Conflict, OperationRunning]),
+        Route::delete("/v1/cluster/nodes/{node}", Admin, remove_node)
+            .named("removeNode", "Remove a node from all groups and from the cluster")
+            .details("Removal is permanent: the node id cannot be reused.")
+            .long_running(),
+    ]
+}
+
+async fn nodes(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     json(&Nodes { nodes: admin.with_deadline(app.node.status().nodes()).await? })
 }
 
-pub(crate) async fn node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
+async fn node(State(app): State<AppState>, admin: AdminRequest, NodePath(node): NodePath) -> ApiResult {
     json(&admin.with_deadline(app.node.status().node(node)).await?)
 }
 
-pub(crate) async fn add_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let AddNodeBody { id, http, peer, zone } =
-        request_body::read_object(&app, request, admin.deadline).await?;
+async fn add_node(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    JsonBody(body): JsonBody<AddNodeBody>,
+) -> ApiResult {
+    let AddNodeBody { id, http, peer, zone } = body;
     let spec = NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None };
     json(&admin.with_deadline(app.node.membership().add_node(spec)).await?)
 }
 
-pub(crate) async fn drain_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
-    let DrainBody { drained } = request_body::read_object(&app, request, admin.deadline).await?;
+async fn drain_node(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    NodePath(node): NodePath,
+    JsonBody(DrainBody { drained }): JsonBody<DrainBody>,
+) -> ApiResult {
     admin.with_deadline(app.node.rebalancer().drain_node(node, drained)).await?;
-    Ok(Json(DrainBody { drained }).into_response())
+    json(&DrainBody { drained })
 }
 
-pub(crate) async fn remove_node(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let node = operations::node_id(request.uri(), NODE_SEGMENT)?;
+async fn remove_node(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    NodePath(node): NodePath,
+) -> ApiResult {
     let operation = admin.with_deadline(app.node.membership().remove_node(node)).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }

@@ -1,27 +1,30 @@
 //! `/v1/cluster/groups` and `/v1/cluster/slots`: the Raft groups, their slots, voters, learners, leaders and
 //! snapshots.
 
-use axum::Json;
-use axum::extract::{Request, State};
-use axum::response::IntoResponse;
+use axum::extract::State;
 use quorate_base::slot::Slot;
 use quorate_base::{GroupId, NodeId};
 use quorate_cluster::GroupChange;
 use quorate_common::api_types::{GroupSummary, GroupView, PlacementMode};
+use quorate_common::error::ErrorKind::{
+    Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownNode,
+};
 use serde::{Deserialize, Serialize};
 
-use super::operations::{AdminRequest, group, node_id};
+use super::operations::operation_response;
+use crate::AppState;
+use crate::extract::{AdminRequest, GroupPath, JsonBody, NodePath, OptionalJsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, request_body};
-
-const NODE_SEGMENT: usize = 5;
+use crate::route::Route;
+use crate::route::RouteAccess::Admin;
+use crate::route::parameters::{DIGEST, LOCAL};
 
 /// A request body that identifies a node.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NodeBody {
+struct NodeBody {
     /// The node id.
     #[cfg_attr(test, schema(value_type = u64, minimum = 1))]
     node: NodeId,
@@ -31,7 +34,7 @@ pub(crate) struct NodeBody {
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AddGroupsBody {
+struct AddGroupsBody {
     /// How many groups to add.
     #[serde(default = "one")]
     #[cfg_attr(test, schema(minimum = 1, maximum = 64))]
@@ -46,7 +49,7 @@ fn one() -> u32 {
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MoveSlotsBody {
+struct MoveSlotsBody {
     /// The first slot of the range to migrate.
     #[cfg_attr(test, schema(value_type = u16, maximum = 16383))]
     first: Slot,
@@ -60,14 +63,14 @@ pub(crate) struct MoveSlotsBody {
 /// A response that lists the cluster's Raft groups.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Groups {
+struct Groups {
     groups: Vec<GroupView>,
 }
 
 /// The members of a group.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Voters {
+struct Voters {
     group: GroupId,
     /// The leader, if there is one.
     leader: Option<NodeId>,
@@ -79,7 +82,7 @@ pub(crate) struct Voters {
 /// A group and how its voters are now chosen.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct PlacementChanged {
+struct PlacementChanged {
     group: GroupId,
     placement: PlacementMode,
 }
@@ -87,7 +90,7 @@ pub(crate) struct PlacementChanged {
 /// A group and its new leader.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct LeaderTransferred {
+struct LeaderTransferred {
     group: GroupId,
     leader: NodeId,
 }
@@ -95,116 +98,168 @@ pub(crate) struct LeaderTransferred {
 /// A group and the last index in its snapshot.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SnapshotTaken {
+struct SnapshotTaken {
     group: GroupId,
     last_index: Option<u64>,
 }
 
-pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/cluster/groups", Admin, list).named("listGroups", "List the groups").returns::<Groups>("The groups"),
+        Route::post("/v1/cluster/groups", Admin, add_groups)
+            .named("addGroups", "Add groups and migrate a share of the slots to each")
+            .example(r#"{"count": 3}"#)
+            .errors(&[InvalidValue])
+            .long_running(),
+        Route::delete("/v1/cluster/groups/{group}", Admin, remove_group)
+            .named("removeGroup", "Migrate a group's slots to the other groups and remove it")
+            .details("Removal is permanent: the group id is never reused.")
+            .long_running(),
+        Route::post("/v1/cluster/merge", Admin, merge_groups)
+            .named("mergeGroups", "Migrate all slots to one group and remove the others")
+            .details("Refused if the cluster has more nodes than its replication factor.")
+            .long_running(),
+        Route::post("/v1/cluster/slots", Admin, move_slots)
+            .named("moveSlots", "Migrate slots and their keys to a group")
+            .details(
+                "The keys stay available during the migration. Unless rebalancing is paused, a migration that \
+                 the rebalancer would undo is refused.",
+            )
+            .example(r#"{"first": 0, "last": 99, "to": 2}"#)
+            .errors(&[InvalidValue, UnknownGroup])
+            .long_running(),
+        Route::get("/v1/cluster/groups/{group}", Admin, show)
+            .named("showGroup", "Show a group as its leader sees it")
+            .params(&[&LOCAL, &DIGEST])
+            .returns::<GroupView>("The group"),
+        Route::post("/v1/cluster/groups/{group}/snapshot", Admin, snapshot)
+            .named("takeSnapshot", "Take a snapshot now")
+            .returns::<SnapshotTaken>("The snapshot was taken")
+            .errors(&[DiskFull, OperationRunning]),
+    ]
+}
+
+async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     json(&Groups { groups: admin.with_deadline(app.node.status().groups()).await? })
 }
 
-pub(crate) async fn add_groups(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, mut body) = request.into_parts();
-    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let text =
-        request_body::read_json(&parts.headers, &mut body, app.body_bytes_max(), admin.deadline).await?;
-    let AddGroupsBody { count } =
-        if text.is_empty() { AddGroupsBody { count: one() } } else { request_body::object(&text)? };
+async fn add_groups(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    OptionalJsonBody(body): OptionalJsonBody<AddGroupsBody>,
+) -> ApiResult {
+    let count = body.map_or_else(one, |body| body.count);
     let operation = admin.with_deadline(app.node.migration().add_groups(count)).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }
 
-pub(crate) async fn remove_group(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let operation = admin.with_deadline(app.node.migration().remove_group(group(request.uri())?)).await?;
-    admin.operation_response(&app.node, operation).await
+async fn remove_group(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    GroupPath(group): GroupPath,
+) -> ApiResult {
+    let operation = admin.with_deadline(app.node.migration().remove_group(group)).await?;
+    operation_response(&app, &admin, operation).await
 }
 
-pub(crate) async fn merge_groups(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn merge_groups(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let operation = admin.with_deadline(app.node.migration().merge_groups()).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }
 
-pub(crate) async fn move_slots(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let MoveSlotsBody { first, last, to } = request_body::read_object(&app, request, admin.deadline).await?;
+async fn move_slots(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    JsonBody(body): JsonBody<MoveSlotsBody>,
+) -> ApiResult {
+    let MoveSlotsBody { first, last, to } = body;
     admin.with_deadline(app.node.rebalancer().check_slot_move((first, last), to)).await?;
     let operation = admin.with_deadline(app.node.migration().move_slots((first, last), to)).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn show(State(app): State<AppState>, admin: AdminRequest, GroupPath(group): GroupPath) -> ApiResult {
     let local = admin.query.flag("local")?;
     let digest = admin.query.flag("digest")?;
-    let group = group(request.uri())?;
     json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }
 
-pub(crate) async fn voters(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
+pub(super) fn member_routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/cluster/groups/{group}/voters", Admin, voters)
+            .named("listVoters", "List the voters and learners of a group")
+            .returns::<Voters>("The members"),
+        add("/v1/cluster/groups/{group}/voters", GroupChange::AddVoter)
+            .named("addVoter", "Add a voter: a learner first, promoted once it has caught up"),
+        remove("/v1/cluster/groups/{group}/voters/{node}", GroupChange::RemoveVoter).named("removeVoter", "Remove a voter"),
+        add("/v1/cluster/groups/{group}/learners", GroupChange::AddLearner).named("addLearner", "Add a learner"),
+        remove("/v1/cluster/groups/{group}/learners/{node}", GroupChange::RemoveLearner).named("removeLearner", "Remove a learner"),
+        Route::delete("/v1/cluster/groups/{group}/placement", Admin, place_automatically)
+            .named("placeAutomatically", "Return a group to automatic placement")
+            .details(
+                "Adding or removing a voter makes a group manually placed, and the rebalancer then only replaces its \
+                 dead or drained voters. After this request it chooses all voters again.",
+            )
+            .returns::<PlacementChanged>("The group is placed automatically")
+            .errors(&[OperationRunning]),
+        Route::put("/v1/cluster/groups/{group}/leader", Admin, transfer_leader)
+            .named("transferLeader", "Transfer leadership to a voter and wait for completion")
+            .example(r#"{"node": 4}"#)
+            .returns::<LeaderTransferred>("The new leader")
+            .errors(&[UnknownNode, Conflict]),
+    ]
+}
+
+async fn voters(State(app): State<AppState>, admin: AdminRequest, GroupPath(group): GroupPath) -> ApiResult {
     let view = admin.with_deadline(app.node.status().group(group, false, false)).await?;
     let GroupSummary { leader, voters, learners, placement, .. } = view.summary;
     json(&Voters { group, leader, voters, learners, placement })
 }
 
-pub(crate) async fn place_automatically(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
+async fn place_automatically(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    GroupPath(group): GroupPath,
+) -> ApiResult {
     admin.with_deadline(app.node.membership().place_automatically(group)).await?;
     json(&PlacementChanged { group, placement: PlacementMode::Automatic })
 }
 
-pub(crate) async fn add_voter(State(app): State<AppState>, request: Request) -> ApiResult {
-    add(&app, request, GroupChange::AddVoter).await
-}
-
-pub(crate) async fn add_learner(State(app): State<AppState>, request: Request) -> ApiResult {
-    add(&app, request, GroupChange::AddLearner).await
-}
-
-pub(crate) async fn remove_voter(State(app): State<AppState>, request: Request) -> ApiResult {
-    remove(&app, request, GroupChange::RemoveVoter).await
-}
-
-pub(crate) async fn remove_learner(State(app): State<AppState>, request: Request) -> ApiResult {
-    remove(&app, request, GroupChange::RemoveLearner).await
-}
-
-pub(crate) async fn transfer_leader(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
-    let NodeBody { node: leader } = request_body::read_object(&app, request, admin.deadline).await?;
+async fn transfer_leader(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    GroupPath(group): GroupPath,
+    JsonBody(NodeBody { node: leader }): JsonBody<NodeBody>,
+) -> ApiResult {
     app.node.membership().transfer_leader(group, leader, admin.deadline).await?;
-    Ok(Json(LeaderTransferred { group, leader }).into_response())
+    json(&LeaderTransferred { group, leader })
 }
 
-pub(crate) async fn snapshot(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
+async fn snapshot(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    GroupPath(group): GroupPath,
+) -> ApiResult {
     let last_index = app.node.snapshot(group, admin.deadline).await?;
-    Ok(Json(SnapshotTaken { group, last_index }).into_response())
+    json(&SnapshotTaken { group, last_index })
 }
 
-async fn add(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
-    let NodeBody { node } = request_body::read_object(app, request, admin.deadline).await?;
-    start(app, &admin, group, change(node)).await
+/// Declares a route that gives the node in the request body a role in the group.
+fn add(path: &'static str, change: fn(NodeId) -> GroupChange) -> Route {
+    let handler = move |State(app), admin, GroupPath(group), JsonBody(NodeBody { node })| {
+        start(app, admin, group, change(node))
+    };
+    Route::post(path, Admin, handler).example(r#"{"node": 4}"#).errors(&[UnknownNode]).long_running()
 }
 
-async fn remove(app: &AppState, request: Request, change: fn(NodeId) -> GroupChange) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let group = group(request.uri())?;
-    let node = node_id(request.uri(), NODE_SEGMENT)?;
-    start(app, &admin, group, change(node)).await
+/// Declares a route that takes a role in the group from the node in the path.
+fn remove(path: &'static str, change: fn(NodeId) -> GroupChange) -> Route {
+    let handler =
+        move |State(app), admin, GroupPath(group), NodePath(node)| start(app, admin, group, change(node));
+    Route::delete(path, Admin, handler).long_running()
 }
 
-async fn start(app: &AppState, admin: &AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
+async fn start(app: AppState, admin: AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {
     let operation = admin.with_deadline(app.node.membership().change_group(group, change)).await?;
-    admin.operation_response(&app.node, operation).await
+    operation_response(&app, &admin, operation).await
 }

@@ -1,29 +1,57 @@
 //! Liveness (`/livez`) and readiness (`/readyz`) probes for load balancers and supervisors. Neither needs a
 //! quorum to respond.
 
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
+use axum::routing::get;
+use quorate_auth::{Denied, Right};
 use quorate_cluster::Starting;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_node::errors::nothing_written;
 
 use crate::AppState;
-use crate::middleware::auth;
+use crate::extract::Admitted;
 use crate::problem::{ApiError, ApiResult};
 use crate::query_string::Query;
 use crate::response::json;
+use crate::route::parameters::VERBOSE;
+use crate::route::{JSON, Route, RouteAccess, Schema};
 
-/// `GET /livez`: succeeds as long as the runtime is responsive.
-pub(crate) async fn livez() -> impl IntoResponse {
+pub(super) fn routes() -> Vec<Route> {
+    let text = ("text/plain", Schema::Text);
+    let checks = (JSON, Schema::of::<ReadyView>());
+    vec![
+        Route::get("/livez", RouteAccess::Open, livez)
+            .while_starting(get(livez))
+            .named("live", "Liveness probe; needs no quorum")
+            .response(200, "The process is alive", &[], &[text]),
+        Route::get("/readyz", RouteAccess::Health, readyz)
+            .while_starting(get(readyz_starting))
+            .named("ready", "Readiness probe")
+            .details(
+                "The node is ready if each of its groups has a leader, its replicas have caught up, and its \
+                      disk is writable.",
+            )
+            .params(&[&VERBOSE])
+            .response(200, "The node is ready", &[], &[text, checks])
+            .response(503, "The node is not ready", &[], &[checks])
+            .errors(&[ErrorKind::BadRequest, ErrorKind::NotReady]),
+    ]
+}
+
+/// Succeeds as long as the runtime is responsive.
+async fn livez() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], "ok\n")
 }
 
-/// `GET /readyz`: returns 200 or 503, and with `?verbose` the result of every check.
-pub(crate) async fn readyz(State(app): State<AppState>, request: Request) -> ApiResult {
-    let verbose = Query::parse(request.uri().query())?.flag("verbose")?;
-    let may_see = auth::authorize_health_details(request.extensions());
+async fn readyz(State(app): State<AppState>, Admitted { caller, query, .. }: Admitted) -> ApiResult {
+    let verbose = query.flag("verbose")?;
+    let may_see = match caller {
+        Some(caller) => caller.check_right(Right::Admin).or_else(|_| caller.check_right(Right::Metrics)),
+        None => Err(Denied::Missing),
+    };
     match (verbose, may_see) {
         (true, Err(error)) => Err(error.into()),
         (false, Err(_)) => readiness(false, &without_details(app.node.status().ready())),
@@ -39,8 +67,8 @@ fn without_details(view: ReadyView) -> ReadyView {
 }
 
 /// `GET /readyz` during startup: returns 503 and the startup progress.
-pub(crate) async fn readyz_starting(State(starting): State<Starting>, request: Request) -> ApiResult {
-    let verbose = Query::parse(request.uri().query())?.flag("verbose")?;
+async fn readyz_starting(State(starting): State<Starting>, uri: Uri) -> ApiResult {
+    let verbose = Query::parse(uri.query())?.flag("verbose")?;
     readiness(verbose, &starting.ready())
 }
 

@@ -1,20 +1,20 @@
 //! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
 
-use axum::body::Body;
-use axum::http::request::Parts;
+use axum::extract::State;
 use bytes::Bytes;
 use quorate_auth::KeyAccess;
 use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_common::error::ErrorKind::{DiskFull, InvalidValue, UnknownNamespace};
 use quorate_node::errors::invalid_value;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 
-use crate::middleware::auth;
+use crate::AppState;
+use crate::extract::{DataRequest, RequestBody};
 use crate::problem::{ApiResult, bad_request};
-use crate::query_string::Query;
 use crate::response::json;
+use crate::route::{Route, RouteAccess};
 use crate::write_request::non_null;
-use crate::{AppState, request_body};
 
 /// The request body of `POST /v1/invalidate`.
 #[derive(Debug, Deserialize)]
@@ -38,16 +38,31 @@ fn default_namespace() -> String {
 /// The result of an invalidation.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct InvalidatedBody {
+struct InvalidatedBody {
     /// Always true: the invalidated values can no longer be read.
     invalidated: bool,
 }
 
-pub(crate) async fn post(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let deadline = Query::parse(parts.uri.query())?.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(&parts.extensions)?;
-    let InvalidateBody { ns, tags, prefix } =
-        request_body::read_object_of(app, parts, body, deadline).await?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::post("/v1/invalidate", RouteAccess::Keys, invalidate)
+            .named("invalidate", "Invalidate all keys with a tag or a prefix")
+            .details(
+                "The time taken does not depend on the number of keys. Once the response is sent, no read \
+                 returns an invalidated value.",
+            )
+            .json_body("InvalidateBody", r#"{"tags": ["team:7"]}"#)
+            .returns::<InvalidatedBody>("The keys were invalidated")
+            .errors(&[UnknownNamespace, InvalidValue, DiskFull]),
+    ]
+}
+
+async fn invalidate(
+    State(app): State<AppState>,
+    DataRequest { caller, deadline, .. }: DataRequest,
+    body: RequestBody,
+) -> ApiResult {
+    let InvalidateBody { ns, tags, prefix } = body.object(&app).await?;
     let namespace = app.node.namespace(&ns)?;
     if tags.is_empty() && prefix.is_none() {
         let detail =

@@ -1,23 +1,39 @@
 //! `/v1/cluster/hot-keys` and `/v1/cluster/big-keys`: reports on the keys of all namespaces.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use quorate_cluster::limits::REPORTED_KEYS_MAX;
+use quorate_common::api_types::KeyReport;
 use quorate_common::error::Result;
 
-use super::operations::AdminRequest;
 use crate::AppState;
+use crate::extract::AdminRequest;
 use crate::limits::REPORTED_KEYS_DEFAULT;
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
+use crate::route::Route;
+use crate::route::RouteAccess::Admin;
+use crate::route::parameters::TOP;
 
-pub(crate) async fn hot_keys(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/cluster/hot-keys", Admin, hot_keys)
+            .named("showHotKeys", "List the keys with the most recent reads and writes")
+            .params(&[&TOP])
+            .returns::<KeyReport>("The hottest keys of all namespaces"),
+        Route::get("/v1/cluster/big-keys", Admin, big_keys)
+            .named("showBigKeys", "List the keys that use the most memory")
+            .details("Scans all keys. Shortly before the timeout, returns the keys found so far.")
+            .params(&[&TOP])
+            .returns::<KeyReport>("The biggest keys of all namespaces"),
+    ]
+}
+
+async fn hot_keys(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let top = top(&admin)?;
     json(&admin.with_deadline(app.node.key_reports().hot_keys(top)).await?)
 }
 
-pub(crate) async fn big_keys(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+async fn big_keys(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let top = top(&admin)?;
     json(&app.node.key_reports().big_keys(top, admin.deadline).await?)
 }

@@ -1,25 +1,60 @@
-//! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON. Also routes `/v1/kv/{ns}` to the key scan.
+//! `/v1/kv/{ns}/{key}`: reading and writing entries as JSON.
 
-use axum::body::Body;
+use axum::extract::State;
 use axum::http::StatusCode;
-use axum::http::request::Parts;
 use quorate_base::blocking;
+use quorate_common::error::ErrorKind::{Miss, NotANumber};
 
-use super::scan;
-use crate::key_request::{KeyRequest, ReadOutcome, read_key};
+use crate::extract::RequestBody;
+use crate::key_request::{KeyRead, KeyWrite, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::response::{ResponseMeta, hit_headers, json_with};
+use crate::route::Route;
+use crate::route::RouteAccess::Keys;
+use crate::route::headers::{GROUP_HEADERS, HIT_HEADERS, WRITTEN_HEADERS};
 use crate::write_request::{OperationFields, WriteOperation};
-use crate::{AppState, etag, key_path, request_body, response};
+use crate::{AppState, response};
 
-pub(crate) async fn scan(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    let namespace = key_path::parse_namespace(parts.uri.path())?;
-    app.node.namespace(&namespace).map_err(|error| key_path::explain_namespaces(error, parts.uri.path()))?;
-    scan::scan(app, &namespace, parts).await
+pub(super) fn routes() -> Vec<Route> {
+    const PATH: &str = "/v1/kv/{ns}/{*key}";
+    const SAME_KEY: &str = r#"{"ns": "$request.path.ns", "key": "$request.path.key"}"#;
+    vec![
+        Route::get(PATH, Keys, get)
+            .named("getEntry", "Read an entry")
+            .head("headEntry", "Read an entry's headers")
+            .json_response(200, "The entry", HIT_HEADERS, "Entry"),
+        Route::put(PATH, Keys, put)
+            .named("setEntry", "Set an entry")
+            .details(
+                "With `absent`, the key is deleted and recorded as missing at the origin (negative caching), \
+                 which is reported to reads with `fill`.",
+            )
+            .json_body("SetBody", r#"{"value": {"name": "Ann"}, "ttl_ms": 30000, "tags": ["team:7"]}"#)
+            .response(204, "The key was recorded as absent", GROUP_HEADERS, &[])
+            .link("getEntry", SAME_KEY)
+            .link("headEntry", SAME_KEY)
+            .link("getBytes", SAME_KEY)
+            .link("patchEntry", SAME_KEY)
+            .link("deleteEntry", SAME_KEY),
+        Route::patch(PATH, Keys, patch)
+            .named("patchEntry", "Change an entry: incr, append, touch, persist")
+            .json_body("PatchBody", r#"{"op": "incr", "by": 5, "init": 0}"#)
+            .json_response(200, "The entry was modified", WRITTEN_HEADERS, "Written")
+            .response(204, "The fill lease was renewed", GROUP_HEADERS, &[])
+            .errors(&[Miss, NotANumber]),
+        delete_route(PATH, "deleteEntry"),
+    ]
 }
 
-pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    let (target, found, lease) = match read_key(app, parts).await? {
+pub(super) fn delete_route(path: &'static str, id: &'static str) -> Route {
+    Route::delete(path, Keys, delete)
+        .named(id, "Delete an entry; succeeds even if it does not exist")
+        .json_response(200, "The entry no longer exists", GROUP_HEADERS, "Deleted")
+        .response(204, "The fill lease was released", GROUP_HEADERS, &[])
+}
+
+async fn get(State(app): State<AppState>, read: KeyRead) -> ApiResult {
+    let (target, found, lease) = match read_key(&app, read).await? {
         ReadOutcome::Entry(target, found, lease) => (target, found, lease),
         ReadOutcome::Response(response) => return Ok(response),
     };
@@ -31,42 +66,22 @@ pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResul
     .await
 }
 
-pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let key_request = KeyRequest::parse(&app.node, parts)?;
-    let condition = etag::put_condition(&parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
-        return Ok(redirect);
-    }
-    let text =
-        request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
-            .await?;
+async fn put(State(app): State<AppState>, write: KeyWrite, body: RequestBody) -> ApiResult {
+    let text = body.json_text(app.value_body_bytes_max()).await?;
     let fields = OperationFields::parse_put(&text)?;
     if let Some((ttl_ms, tags)) = fields.absent()? {
-        return key_request.write_absent(app, ttl_ms, tags, condition).await;
+        return write.write_absent(&app, ttl_ms, tags).await;
     }
     fields.allow_only(&["value", "value_b64", "content_type", "ttl_ms", "keep_ttl", "tags"])?;
-    let operation = fields.set(app.value_bytes_max())?;
-    key_request.write(app, operation, condition).await
+    write.write(&app, fields.set(app.value_bytes_max())?).await
 }
 
-pub(crate) async fn patch(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let key_request = KeyRequest::parse(&app.node, parts)?;
-    let condition = etag::match_condition(&parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
-        return Ok(redirect);
-    }
-    let text =
-        request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), key_request.deadline)
-            .await?;
+async fn patch(State(app): State<AppState>, write: KeyWrite, body: RequestBody) -> ApiResult {
+    let text = body.json_text(app.value_body_bytes_max()).await?;
     let operation = OperationFields::parse(&text)?.patch(app.value_bytes_max())?;
-    key_request.write(app, operation, condition).await
+    write.write(&app, operation).await
 }
 
-pub(crate) async fn delete(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    let key_request = KeyRequest::parse(&app.node, parts)?;
-    let condition = etag::match_condition(&parts.headers)?;
-    match key_request.redirect(&app.node, parts)? {
-        Some(redirect) => Ok(redirect),
-        None => key_request.write(app, WriteOperation::Delete, condition).await,
-    }
+async fn delete(State(app): State<AppState>, write: KeyWrite) -> ApiResult {
+    write.write(&app, WriteOperation::Delete).await
 }

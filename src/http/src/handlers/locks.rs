@@ -1,36 +1,34 @@
 //! `/v1/locks/{ns}/{name}`: distributed locks with fencing tokens, and the header for fenced writes.
 
-use std::time::Duration;
-
-use axum::body::Body;
+use axum::extract::{FromRequestParts, State};
 use axum::http::Method;
 use axum::http::request::Parts;
 use quorate_auth::KeyAccess;
 use quorate_base::key::Key;
 use quorate_base::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
-use quorate_cluster::ClusterNode;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Error;
+use quorate_common::error::ErrorKind::{
+    BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
+};
 use quorate_node::errors::invalid_value;
 use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::operations::text_segment;
-use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request};
+use crate::AppState;
+use crate::extract::{DataRequest, JsonBody, segment};
+use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json;
-use crate::{AppState, request_body};
-
-/// Indices of the path segments.
-const NAMESPACE_SEGMENT: usize = 2;
-const NAME_SEGMENT: usize = 3;
+use crate::route::RouteAccess::Keys;
+use crate::route::parameters::{OWNER, WAIT};
+use crate::route::{Input, Route};
 
 /// The request body of `PUT /v1/locks/{ns}/{name}`.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LockBody {
+struct LockBody {
     /// The owner that requests the lock. If it is the current owner, the lock is renewed.
     #[cfg_attr(test, schema(min_length = 1, max_length = 256))]
     owner: String,
@@ -42,7 +40,7 @@ pub(crate) struct LockBody {
 /// An acquired lock.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct LockView {
+struct LockView {
     /// The lock name.
     name: String,
     /// The current owner.
@@ -56,7 +54,7 @@ pub(crate) struct LockView {
 /// The result of releasing a lock.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Released {
+struct Released {
     /// Whether this owner had the lock.
     released: bool,
 }
@@ -66,47 +64,78 @@ struct LockRequest {
     key: Key,
     name: String,
     query: Query,
+    deadline: Instant,
 }
 
-impl LockRequest {
-    fn parse(node: &ClusterNode, parts: &Parts) -> Result<Self> {
-        let query = Query::parse(parts.uri.query())?;
-        let text = |index| text_segment(&parts.uri, index);
-        let unknown = || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not valid UTF-8");
-        let namespace = node.namespace(&text(NAMESPACE_SEGMENT).ok_or_else(unknown)?)?;
-        let name = text(NAME_SEGMENT);
-        let name =
-            name.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "the lock name is not valid UTF-8"))?;
+impl FromRequestParts<AppState> for LockRequest {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
+        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let namespace = app.node.namespace(&segment(parts, "{ns}", UnknownNamespace)?)?;
+        let name = segment(parts, "{name}", BadKey)?;
         let key = lock_key(namespace, name.as_bytes())?;
         let (command, access) = match parts.method {
             Method::PUT => ("lock.acquire", KeyAccess::WRITE),
             Method::DELETE => ("lock.release", KeyAccess::WRITE),
             _ => ("get", KeyAccess::READ),
         };
-        auth::caller(&parts.extensions)?.check_key(command, access, &key)?;
-        Ok(Self { key, name, query })
+        caller.check_key(command, access, &key)?;
+        Ok(Self { key, name, query, deadline })
     }
+}
 
+impl Input for LockRequest {
+    fn declare(route: Route) -> Route {
+        DataRequest::declare(route).errors(&[BadKey, UnknownNamespace, InvalidValue])
+    }
+}
+
+impl LockRequest {
     fn respond(self, lock: LockInfo) -> ApiResult {
         let LockInfo { owner, fence, expires_in_ms, .. } = lock;
         json(&LockView { name: self.name, owner, fence, expires_in_ms })
     }
 }
 
-pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    let lock_request = LockRequest::parse(&app.node, parts).map_err(Error::without_outcome)?;
-    let deadline = lock_request.query.deadline(app.node.request_timeout()).map_err(Error::without_outcome)?;
-    let free = || Error::of_read(ErrorKind::Miss, "the lock is not held");
-    let lock = app.node.locks().get(&lock_request.key, deadline).await?.ok_or_else(free)?;
-    lock_request.respond(lock)
+pub(super) fn routes() -> Vec<Route> {
+    const PATH: &str = "/v1/locks/{ns}/{name}";
+    vec![
+        Route::get(PATH, Keys, get)
+            .named("getLock", "Show a lock and its owner")
+            .head("headLock", "Check whether a lock is held")
+            .returns::<LockView>("The lock")
+            .errors(&[Miss]),
+        Route::put(PATH, Keys, put)
+            .named("takeLock", "Acquire or renew a lock")
+            .details(
+                "The fencing token is greater than those of all previous owners. A write with \
+                 `X-Quorate-Fence` succeeds only while the lock is held with that token.",
+            )
+            .params(&[&WAIT])
+            .example(r#"{"owner": "worker-1", "ttl_ms": 10000}"#)
+            .returns::<LockView>("The lock was acquired or renewed")
+            .errors(&[Locked, QuotaExceeded, DiskFull]),
+        Route::delete(PATH, Keys, delete)
+            .named("releaseLock", "Release a lock")
+            .params(&[&OWNER])
+            .returns::<Released>("The owner no longer holds the lock")
+            .errors(&[DiskFull]),
+    ]
 }
 
-pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let lock_request = LockRequest::parse(&app.node, parts)?;
-    let deadline = lock_request.query.deadline(app.node.request_timeout())?;
-    let wait = lock_request.query.wait("wait")?.unwrap_or(Duration::ZERO);
-    let text = request_body::read_json(&parts.headers, body, app.body_bytes_max(), deadline).await?;
-    let LockBody { owner, ttl_ms } = request_body::object(&text)?;
+async fn get(State(app): State<AppState>, request: LockRequest) -> ApiResult {
+    let free = || Error::of_read(Miss, "the lock is not held");
+    let lock = app.node.locks().get(&request.key, request.deadline).await?.ok_or_else(free)?;
+    request.respond(lock)
+}
+
+async fn put(
+    State(app): State<AppState>,
+    request: LockRequest,
+    JsonBody(LockBody { owner, ttl_ms }): JsonBody<LockBody>,
+) -> ApiResult {
+    let wait = request.query.wait("wait")?.unwrap_or_default();
     if owner.is_empty() || owner.len() > LOCK_OWNER_BYTES_MAX {
         return Err(invalid_value(format!("owner must be 1 to {LOCK_OWNER_BYTES_MAX} bytes long")).into());
     }
@@ -114,24 +143,18 @@ pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiRe
         return Err(invalid_value(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
     }
     let wait_until = Instant::now() + wait;
-    let acquire = LockAcquisition { key: lock_request.key.clone(), owner, ttl_ms, wait_until };
-    match app.node.locks().acquire(&acquire, deadline + wait).await? {
-        LockResult::Acquired(lock) => lock_request.respond(lock),
+    let acquire = LockAcquisition { key: request.key.clone(), owner, ttl_ms, wait_until };
+    match app.node.locks().acquire(&acquire, request.deadline + wait).await? {
+        LockResult::Acquired(lock) => request.respond(lock),
         LockResult::Busy(LockInfo { owner, expires_in_ms, .. }) => {
             let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
-            Err(Error::not_applied(ErrorKind::Locked, detail).into())
+            Err(Error::not_applied(Locked, detail).into())
         }
     }
 }
 
-pub(crate) async fn delete(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    let lock_request = LockRequest::parse(&app.node, parts)?;
+async fn delete(State(app): State<AppState>, request: LockRequest) -> ApiResult {
     let needed = || bad_request("the owner parameter is required to release a lock");
-    let owner = lock_request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
-    let released = app
-        .node
-        .locks()
-        .release(&lock_request.key, owner, lock_request.query.deadline(app.node.request_timeout())?)
-        .await?;
-    json(&Released { released })
+    let owner = request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
+    json(&Released { released: app.node.locks().release(&request.key, owner, request.deadline).await? })
 }

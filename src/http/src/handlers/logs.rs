@@ -2,48 +2,66 @@
 //! node, and a restart resets it to the configured value. `/v1/cluster/slow` merges the slow logs of all
 //! nodes.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use quorate_auth::Caller;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::log_filter::LogFilterError;
 use quorate_common::trace::{LoggedKey, SlowLogEntry, SlowRequest, log_filter};
 use serde::{Deserialize, Serialize};
 
-use super::operations::AdminRequest;
-use crate::limits::LOG_FILTER_BODY_BYTES_MAX;
-use crate::middleware::auth;
+use crate::AppState;
+use crate::extract::{AdminRequest, JsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, request_body};
+use crate::route::Route;
+use crate::route::RouteAccess::Admin;
 
 /// The log filter in use; also the request body of `PUT /v1/log`.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LogView {
+struct LogView {
     filter: String,
 }
 
 /// The new and the previous log filter.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct LogFilterChanged {
+struct LogFilterChanged {
     filter: String,
     before: String,
 }
 
-pub(crate) async fn show_filter(State(app): State<AppState>, request: Request) -> ApiResult {
-    AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/log", Admin, show_filter)
+            .named("showLog", "Show this node's log filter")
+            .returns::<LogView>("The filter"),
+        Route::put("/v1/log", Admin, change_filter)
+            .named("changeLog", "Change this node's log filter until it restarts")
+            .example(r#"{"filter": "quorate::request=debug,info"}"#)
+            .returns::<LogFilterChanged>("The new and the previous filter")
+            .errors(&[ErrorKind::InvalidValue]),
+        Route::get("/v1/slow", Admin, show_slow)
+            .named("showSlow", "Show this node's slow log")
+            .returns::<SlowView>("Recent slow operations, newest first"),
+        Route::get("/v1/cluster/slow", Admin, show_cluster_slow)
+            .named("showClusterSlow", "Show the slow logs of all nodes")
+            .details("Each node contributes up to 128 entries. A key is shown only if the token may read it.")
+            .returns::<ClusterSlowView>("Recent slow operations, newest first"),
+    ]
+}
+
+async fn show_filter(_: AdminRequest) -> ApiResult {
     let filter = log_filter::filter().map_err(filter_error)?;
     json(&LogView { filter })
 }
 
-pub(crate) async fn change_filter(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, mut body) = request.into_parts();
-    let admin = AdminRequest::parse(&app.node, &parts.uri)?;
-    let text =
-        request_body::read_json(&parts.headers, &mut body, LOG_FILTER_BODY_BYTES_MAX, admin.deadline).await?;
-    let LogView { filter } = request_body::object(&text)?;
+async fn change_filter(
+    State(app): State<AppState>,
+    _: AdminRequest,
+    JsonBody(LogView { filter }): JsonBody<LogView>,
+) -> ApiResult {
     let before = log_filter::set(&filter).map_err(filter_error)?;
     tracing::warn!(node = app.node.id(), filter, before, "log filter changed");
     json(&LogFilterChanged { filter: log_filter::filter().map_err(filter_error)?, before })
@@ -60,7 +78,7 @@ fn filter_error(error: LogFilterError) -> Error {
 /// The slow log.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct SlowView {
+struct SlowView {
     /// The duration in milliseconds from which an operation counts as slow, or `null` if the slow log is
     /// disabled.
     from_ms: Option<f64>,
@@ -73,27 +91,22 @@ pub(crate) struct SlowView {
 /// The slow logs of all nodes.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct ClusterSlowView {
+struct ClusterSlowView {
     /// The most recent slow operations, newest first.
     slow: Vec<SlowLogEntry>,
     /// The nodes that did not respond, and whose operations are therefore missing.
     unreachable: Vec<u64>,
 }
 
-pub(crate) async fn show_slow(State(app): State<AppState>, request: Request) -> ApiResult {
-    AdminRequest::parse(&app.node, request.uri())?;
-    let caller = auth::caller(request.extensions())?;
+async fn show_slow(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let log = app.node.slow_log();
     let from_ms = log.threshold().map(|from| from.as_micros() as f64 / 1e3);
-    json(&SlowView { from_ms, total: log.total(), slow: entries_for(&caller, log.last(log.len())) })
+    json(&SlowView { from_ms, total: log.total(), slow: entries_for(&admin.caller, log.last(log.len())) })
 }
 
-pub(crate) async fn show_cluster_slow(State(app): State<AppState>, request: Request) -> ApiResult {
-    let (parts, _) = request.into_parts();
-    AdminRequest::parse(&app.node, &parts.uri)?;
-    let caller = auth::caller(&parts.extensions)?;
+async fn show_cluster_slow(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let (requests, unreachable) = app.node.cluster_slow_log().await?;
-    json(&ClusterSlowView { slow: entries_for(&caller, requests), unreachable })
+    json(&ClusterSlowView { slow: entries_for(&admin.caller, requests), unreachable })
 }
 
 /// Returns the entries with the keys that the caller may read. The `admin` permission alone allows none.

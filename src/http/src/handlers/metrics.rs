@@ -3,11 +3,22 @@
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
+use quorate_common::error::ErrorKind;
 use quorate_common::metrics::TEXT_FORMAT;
 
 use crate::AppState;
+use crate::route::{Route, RouteAccess, Schema};
 
-pub(crate) async fn show(State(app): State<AppState>) -> impl IntoResponse {
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/metrics", RouteAccess::Metrics, show)
+            .named("metrics", "Metrics in the Prometheus text format")
+            .response(200, "The metrics", &[], &[("text/plain", Schema::Text)])
+            .errors(&[ErrorKind::NotReady]),
+    ]
+}
+
+async fn show(State(app): State<AppState>) -> impl IntoResponse {
     let mut text = app.node.metrics();
     text.push_str(&app.metrics.text());
     ([(header::CONTENT_TYPE, TEXT_FORMAT)], text)

@@ -2,13 +2,14 @@
 //! one cluster to the other as opaque bytes.
 
 use axum::body::Body;
+use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderName, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_auth::{KeyAccess, Right};
-use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::errors::invalid_value;
 use quorate_node::{
@@ -18,22 +19,22 @@ use quorate_node::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::operations::text_segment;
+use crate::AppState;
+use crate::extract::{DataRequest, NamespacePath, RequestBody};
 use crate::limits::{BATCH_OPERATIONS_MAX, BODY_BYTES_MAX};
-use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiError, ApiResult};
 use crate::query_string::Query;
 use crate::response::json;
+use crate::route::RouteAccess::Keys;
+use crate::route::parameters::{GONE, ORIGIN, PARTS};
+use crate::route::{Input, OCTETS, Route};
 use crate::value_encoding::decode_base64;
 use crate::write_request::non_null;
-use crate::{AppState, request_body};
 
-const NAMESPACE_SEGMENT: usize = 2;
 /// The header that reports how many of the requested keys a response covers.
 const KEYS: HeaderName = HeaderName::from_static("x-quorate-keys");
 /// The header that lists the indexes of the requested keys whose values are too large for the response.
 const LARGE: HeaderName = HeaderName::from_static("x-quorate-large");
-const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 /// The keys whose states are requested.
 #[derive(Deserialize)]
@@ -55,7 +56,7 @@ struct RequestedKey {
 /// Information about this cluster that a mirror needs.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct MirrorView {
+struct MirrorView {
     /// The cluster id.
     cluster_id: String,
     /// The namespace in which mirrors store their cursors.
@@ -65,15 +66,41 @@ pub(crate) struct MirrorView {
 /// The result of merging key states.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct MergedView {
+struct MergedView {
     /// Number of states that were newer than the local ones, and were applied.
     applied: usize,
     /// Number of states that were not newer, and were ignored.
     stale: usize,
 }
 
-pub(crate) async fn show(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    parse_namespace_request(app, parts, KeyAccess::READ)?;
+pub(super) fn routes() -> Vec<Route> {
+    use ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded};
+    vec![
+        Route::get("/v1/mirror/{ns}", Keys, show).named("showMirrored", "Show the cluster id").returns::<MirrorView>("The cluster"),
+        Route::post("/v1/mirror/{ns}/states", Keys, states)
+            .named("readStates", "Read the states of keys, for another cluster")
+            .details(
+                "`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
+                 exceeded the response size limit. `X-Quorate-Large` lists the indexes of the keys whose values need \
+                 `parts`. Each part follows its length in four little-endian bytes, and is merged with a request of its own.",
+            )
+            .params(&[&GONE, &PARTS])
+            .json_body("MirroredKeys", r#"{"keys": [{"key_b64": "dXNlcjo0Mg=="}]}"#)
+            .response(200, "The states", &[], &[OCTETS])
+            .errors(&[BadKey, Conflict, OperationRunning, InvalidValue]),
+        Route::post("/v1/mirror/{ns}", Keys, merge)
+            .named("mergeStates", "Merge key states from another cluster")
+            .details(
+                "A state is applied only if it is newer than the local one. Both counts are 0 for a part that is \
+                 not the last.",
+            )
+            .params(&[&ORIGIN])
+            .returns::<MergedView>("The numbers of states applied and ignored")
+            .errors(&[BadKey, InvalidValue, QuotaExceeded, DiskFull, Conflict, OperationRunning]),
+    ]
+}
+
+async fn show(State(app): State<AppState>, _: NamespaceRead) -> ApiResult {
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
     json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
@@ -81,11 +108,10 @@ pub(crate) async fn show(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResu
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not
 /// exist. With `parts`, streams the state of a single key, whose value may have any size.
-pub(crate) async fn states(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let NamespaceRequest { name: namespace, query, deadline } =
-        parse_namespace_request(app, parts, KeyAccess::READ)?;
+async fn states(State(app): State<AppState>, request: NamespaceRead, body: RequestBody) -> ApiResult {
+    let NamespaceRead { name: namespace, query, deadline, .. } = request;
     let only_gone = query.flag("gone")?;
-    let requested: StatesRequest = request_body::read_object_of(app, parts, body, deadline).await?;
+    let requested: StatesRequest = body.object(&app).await?;
     if requested.keys.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many keys: the limit is {BATCH_OPERATIONS_MAX} per request");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
@@ -98,10 +124,10 @@ pub(crate) async fn states(app: &AppState, parts: &Parts, body: &mut Body) -> Ap
         };
         let parts = app.node.mirror().parts(&namespace, key, *deleted, deadline).await?;
         let body = Body::from_stream(stream::try_unfold(parts, next_frame));
-        return Ok(([(header::CONTENT_TYPE, OCTETS)], body).into_response());
+        return Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response());
     }
     let mut states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
-    let headers = [(header::CONTENT_TYPE, OCTETS), (KEYS, HeaderValue::from(states.len()))];
+    let headers = [(header::CONTENT_TYPE, OCTETS.0.to_owned()), (KEYS, states.len().to_string())];
     let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
     // Omit absent keys unless `gone` is set. A changed key that no longer exists causes a later event, and it
@@ -127,11 +153,10 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
     Some((decode_base64(&requested.key_b64)?.into(), deleted))
 }
 
-pub(crate) async fn merge(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let NamespaceRequest { name: namespace, query, deadline } =
-        parse_namespace_request(app, parts, KeyAccess::WRITE)?;
+async fn merge(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
+    let NamespaceWrite { name: namespace, query, deadline, .. } = request;
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
-    let body = request_body::read(body, BODY_BYTES_MAX, deadline).await?;
+    let body = body.bytes(BODY_BYTES_MAX).await?;
     let counts = if is_mirrored_part(&body) {
         app.node.mirror().merge_part(&namespace, &from, body, deadline).await?
     } else {
@@ -140,35 +165,34 @@ pub(crate) async fn merge(app: &AppState, parts: &Parts, body: &mut Body) -> Api
     json(&MergedView { applied: counts.applied, stale: counts.stale })
 }
 
-/// A request for a whole namespace.
-pub(crate) struct NamespaceRequest {
-    /// The namespace's name.
-    pub(crate) name: String,
-    pub(crate) query: Query,
-    pub(crate) deadline: Instant,
+/// A request whose caller may replicate a namespace, and may read or write all of its keys.
+pub(super) struct NamespaceRequest<const WRITES: bool> {
+    pub(super) name: String,
+    pub(super) id: NamespaceId,
+    pub(super) query: Query,
+    pub(super) deadline: Instant,
 }
 
-/// Parses the namespace, query and deadline of a request, and checks that the caller may replicate it, and
-/// has this access to all of its keys.
-pub(crate) fn parse_namespace_request(
-    app: &AppState,
-    parts: &Parts,
-    access: KeyAccess,
-) -> Result<NamespaceRequest> {
-    let name = namespace_name(&parts.uri)?;
-    let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(&parts.extensions)?;
-    let namespace = app.node.namespace(&name).unwrap_or(DEFAULT_NAMESPACE);
-    caller.check_prefix(if access.writes { "restore" } else { "dump" }, access, namespace, b"")?;
-    caller.check_right(Right::Replicate)?;
-    app.node.namespace(&name)?;
-    Ok(NamespaceRequest { name, query, deadline })
+type NamespaceRead = NamespaceRequest<false>;
+pub(super) type NamespaceWrite = NamespaceRequest<true>;
+
+impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
+        let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
+        let NamespacePath(name) = NamespacePath::from_request_parts(parts, app).await?;
+        let id = app.node.namespace(&name);
+        let (command, access) =
+            if WRITES { ("restore", KeyAccess::WRITE) } else { ("dump", KeyAccess::READ) };
+        caller.check_prefix(command, access, *id.as_ref().unwrap_or(&DEFAULT_NAMESPACE), b"")?;
+        caller.check_right(Right::Replicate)?;
+        Ok(Self { name, id: id?, query, deadline })
+    }
 }
 
-/// Returns the name of the namespace in a request's path.
-pub(crate) fn namespace_name(uri: &Uri) -> Result<String> {
-    let invalid_name =
-        || Error::not_applied(ErrorKind::UnknownNamespace, "the namespace is not percent-encoded UTF-8");
-    text_segment(uri, NAMESPACE_SEGMENT).ok_or_else(invalid_name)
+impl<const WRITES: bool> Input for NamespaceRequest<WRITES> {
+    fn declare(route: Route) -> Route {
+        NamespacePath::declare(DataRequest::declare(route))
+    }
 }

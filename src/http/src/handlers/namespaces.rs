@@ -1,31 +1,33 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use quorate_base::key::NamespaceId;
-use quorate_common::api_types::NamespaceView;
+use quorate_common::api_types::{NamespaceConfig, NamespaceView};
+use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
 use quorate_node::errors::invalid_value;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::mirror::namespace_name;
-use super::operations::AdminRequest;
+use crate::extract::{AdminRequest, NamespacePath, RequestBody};
 use crate::problem::ApiResult;
 use crate::response::json;
+use crate::route::Route;
+use crate::route::RouteAccess::Admin;
 use crate::{AppState, request_body};
 
 /// All namespaces.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Namespaces {
+struct Namespaces {
     namespaces: Vec<NamespaceView>,
 }
 
 /// The result of deleting a namespace.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct NamespaceDeleted {
+struct NamespaceDeleted {
     deleted: bool,
     name: String,
 }
@@ -38,39 +40,82 @@ struct ChangeRequest {
     settings: request_body::UniqueFields<Value>,
 }
 
-pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    const PATH: &str = "/v1/namespaces/{ns}";
+    const CHANGE_ERRORS: &[ErrorKind] = &[InvalidValue, Conflict, OperationRunning];
+    vec![
+        Route::get("/v1/namespaces", Admin, list)
+            .named("listNamespaces", "List the namespaces with their settings and usage")
+            .returns::<Namespaces>("The namespaces")
+            .link("showNamespace", r#"{"ns": "$response.body#/namespaces/0/name"}"#),
+        Route::get(PATH, Admin, show).named("showNamespace", "Show a namespace").returns::<NamespaceView>("The namespace"),
+        Route::put(PATH, Admin, put)
+            .named("putNamespace", "Create a namespace or replace its settings")
+            .details(
+                "Replaces all settings, and creates the namespace if it does not exist. A lowered quota takes \
+                 effect within seconds.",
+            )
+            .json_body("NamespaceBody", r#"{"eviction": "s3-fifo", "keys_max": 100000}"#)
+            .returns::<NamespaceConfig>("The namespace's database number and settings")
+            .errors(CHANGE_ERRORS),
+        Route::patch(PATH, Admin, patch)
+            .named("patchNamespace", "Create a namespace or change some of its settings")
+            .details(
+                "Applies a JSON Merge Patch (RFC 7396) atomically: omitted settings are kept, `null` clears a \
+                 setting, and `loader` is merged by field. Creates the namespace if it does not exist.",
+            )
+            .json_body("NamespacePatch", r#"{"keys_max": 100000, "ttl_max_ms": null}"#)
+            .returns::<NamespaceConfig>("The namespace's database number and settings")
+            .errors(CHANGE_ERRORS),
+        Route::delete(PATH, Admin, delete)
+            .named("deleteNamespace", "Delete a namespace with all its keys")
+            .returns::<NamespaceDeleted>("The namespace was deleted")
+            .errors(CHANGE_ERRORS),
+    ]
+}
+
+async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let namespaces = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     json(&Namespaces { namespaces })
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let name = namespace_name(request.uri())?;
+async fn show(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    NamespacePath(name): NamespacePath,
+) -> ApiResult {
     let all = admin.with_deadline(app.node.namespaces().list(admin.deadline)).await?;
     let found = all.into_iter().find(|namespace| namespace.name == name || namespace.db.to_string() == name);
-    json(&found.ok_or_else(|| Error::not_applied(ErrorKind::UnknownNamespace, "unknown namespace"))?)
+    json(&found.ok_or_else(|| Error::not_applied(UnknownNamespace, "unknown namespace"))?)
 }
 
-/// `PUT /v1/namespaces/{ns}`: replaces all settings, and creates the namespace if it does not exist.
-pub(crate) async fn put(State(app): State<AppState>, request: Request) -> ApiResult {
-    configure(&app, request, |_, fields| Value::Object(fields.clone())).await
+async fn put(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    name: NamespacePath,
+    body: RequestBody,
+) -> ApiResult {
+    configure(&app, &admin, &name.0, body, |_, fields| Value::Object(fields.clone())).await
 }
 
-/// `PATCH /v1/namespaces/{ns}`: applies a JSON Merge Patch, and creates the namespace if it does not exist.
-pub(crate) async fn patch(State(app): State<AppState>, request: Request) -> ApiResult {
-    configure(&app, request, NamespaceSettings::patched).await
+async fn patch(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    name: NamespacePath,
+    body: RequestBody,
+) -> ApiResult {
+    configure(&app, &admin, &name.0, body, NamespaceSettings::patched).await
 }
 
 /// Atomically replaces a namespace's settings by what `combine` makes of them and the request's fields.
 async fn configure(
     app: &AppState,
-    request: Request,
+    admin: &AdminRequest,
+    name: &str,
+    body: RequestBody,
     combine: fn(&NamespaceSettings, &Map<String, Value>) -> Value,
 ) -> ApiResult {
-    let name = namespace_name(request.uri())?;
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let ChangeRequest { db, settings } = request_body::read_object(app, request, admin.deadline).await?;
+    let ChangeRequest { db, settings } = body.object(app).await?;
     let settings: Map<String, Value> = settings.0.into_iter().collect();
     if let Some(bytes @ ..MEMORY_QUOTA_MIN) = settings.get("memory_max_bytes").and_then(Value::as_u64) {
         let detail = format!(
@@ -82,13 +127,14 @@ async fn configure(
     let change = |current: &NamespaceSettings| {
         request_body::object::<NamespaceSettings>(combine(current, &settings).to_string().as_bytes())
     };
-    json(&admin.with_deadline(app.node.namespaces().configure(&name, db, change, admin.deadline)).await?)
+    json(&admin.with_deadline(app.node.namespaces().configure(name, db, change, admin.deadline)).await?)
 }
 
-/// `DELETE /v1/namespaces/{ns}`: removes its keys too.
-pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let name = namespace_name(request.uri())?;
+async fn delete(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    NamespacePath(name): NamespacePath,
+) -> ApiResult {
     admin.with_deadline(app.node.namespaces().remove(&name, admin.deadline)).await?;
     json(&NamespaceDeleted { deleted: true, name })
 }

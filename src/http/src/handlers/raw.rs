@@ -1,8 +1,7 @@
 //! `/v1/raw/{ns}/{key}`: an entry as bytes with their content type.
 
 use axum::Json;
-use axum::body::Body;
-use axum::http::request::Parts;
+use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_common::config::read_consistency::Consistency;
@@ -13,21 +12,47 @@ use quorate_state::command::{Condition, Content, Expiry, Tags};
 use quorate_state::map::{Entry, ValuePart};
 
 use crate::collections::CollectionView;
-use crate::key_request::{KeyRequest, ReadOutcome, read_key};
+use crate::extract::RequestBody;
+use crate::key_request::{KeyRead, KeyRequest, KeyWrite, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::query_string::Query;
-use crate::response::{ascii, hit_headers, remaining_ms};
+use crate::response::hit_headers;
+use crate::route::RouteAccess::Keys;
+use crate::route::parameters::{CACHE_CONTROL, KEEP_TAGS, TTL};
+use crate::route::{OCTETS, Route, Schema};
 use crate::value_encoding::{HttpValue, content_type};
 use crate::write_request::WriteOperation;
-use crate::{AppState, etag, request_body, ttl};
+use crate::{AppState, ttl};
 
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// The Content Security Policy for client-supplied content such as HTML or SVG. Browsers may display it but
 /// not run its scripts, which could steal the token of the console on the same origin.
 const SANDBOX: &str = "sandbox; default-src 'none'";
 
-pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
-    match read_key(app, parts).await? {
+pub(super) fn routes() -> Vec<Route> {
+    use crate::route::headers::{
+        CACHE_STATUS, CONSISTENCY, ETAG, FILL, GROUP, NOSNIFF, STALENESS, TIME, TYPE,
+    };
+    const PATH: &str = "/v1/raw/{ns}/{*key}";
+    let headers = &[&GROUP, &TIME, &CONSISTENCY, &STALENESS, &ETAG, &CACHE_STATUS, &FILL, &NOSNIFF, &TYPE];
+    vec![
+        Route::get(PATH, Keys, get)
+            .named("getBytes", "Read an entry as bytes with their content type")
+            .head("headBytes", "Read the headers of an entry's bytes")
+            .response(200, "The bytes", headers, &[OCTETS, ("*/*", Schema::Any)]),
+        Route::put(PATH, Keys, put)
+            .named("setBytes", "Set an entry to bytes with their content type")
+            .details(
+                "Any Content-Type is accepted and stored. Content-Encoding is not supported. A request without \
+                 a body stores an empty value.",
+            )
+            .params(&[&TTL, &KEEP_TAGS, &CACHE_CONTROL]),
+        super::kv::delete_route(PATH, "deleteBytes"),
+    ]
+}
+
+async fn get(State(app): State<AppState>, read: KeyRead) -> ApiResult {
+    match read_key(&app, read).await? {
         ReadOutcome::Response(response) => Ok(response),
         ReadOutcome::Entry(_, found, lease) => {
             let is_heavy = crate::response::is_heavy(&found.entry);
@@ -36,20 +61,20 @@ pub(crate) async fn get(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResul
     }
 }
 
-pub(crate) async fn put(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let key_request = KeyRequest::parse(&app.node, parts)?;
-    let condition = etag::put_condition(&parts.headers)?;
-    reject_content_encoding(&parts.headers)?;
-    let expiry = expiry(&key_request.query, &parts.headers)?;
-    if let Some(redirect) = key_request.redirect(&app.node, parts)? {
-        return Ok(redirect);
+async fn put(
+    State(app): State<AppState>,
+    write: KeyWrite,
+    headers: HeaderMap,
+    body: RequestBody,
+) -> ApiResult {
+    reject_content_encoding(&headers)?;
+    let expiry = expiry(&write.request.query, &headers)?;
+    let bytes = body.bytes(app.value_bytes_max()).await?;
+    let mut value = HttpValue::from_raw(headers.get(header::CONTENT_TYPE), bytes)?;
+    if write.request.query.flag("keep_tags")? {
+        value.content = value.content.tagged(current_tags(&app, &write.request, write.condition).await?);
     }
-    let bytes = request_body::read(body, app.value_bytes_max(), key_request.deadline).await?;
-    let mut value = HttpValue::from_raw(parts.headers.get(header::CONTENT_TYPE), bytes)?;
-    if key_request.query.flag("keep_tags")? {
-        value.content = value.content.tagged(current_tags(app, &key_request, condition).await?);
-    }
-    key_request.write(app, WriteOperation::Set(value, expiry), condition).await
+    write.write(&app, WriteOperation::Set(value, expiry)).await
 }
 
 /// Reads the tags of the entry that a `PUT` replaces. The condition guarantees that they do not change before
@@ -104,10 +129,6 @@ fn headers(found: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     if matches!(entry.content.base(), Content::Media(_)) {
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
-    }
-    headers.insert(header::AGE, HeaderValue::from(found.time_ms.saturating_sub(entry.modified_ms) / 1000));
-    if let Some(ttl_ms) = remaining_ms(entry.deadline, found.time_ms) {
-        headers.insert(header::CACHE_CONTROL, ascii(format!("max-age={}", ttl_ms / 1000)));
     }
     headers
 }

@@ -1,93 +1,151 @@
 //! Redis commands over HTTP, compatible with the Upstash REST API: `POST /v1/redis`, `/v1/redis/pipeline` and
 //! `/v1/redis/multi-exec`. Each reply is `{"result": …}` or `{"error": …}`.
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use quorate_base::blocking;
 use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::JsonCommands;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
+use crate::AppState;
+use crate::extract::{DataRequest, RequestBody};
 use crate::limits::REDIS_COMMANDS_MAX;
-use crate::middleware::auth;
-use crate::problem::{ApiResult, bad_request};
-use crate::query_string::Query;
+use crate::problem::{ApiResult, add_headers, bad_request, describe, type_of};
 use crate::response::json_with;
+use crate::route::{Route, RouteAccess};
 use crate::value_encoding::decode_base64;
-use crate::{AppState, request_body};
 
 const ENCODING: &str = "upstash-encoding";
 
-pub(crate) async fn single(State(app): State<AppState>, request: Request) -> ApiResult {
-    let replies = execute(&app, request, false, |body| Ok(vec![parse_arguments(body)?])).await?;
-    respond(replies.into_iter().next().unwrap_or(Value::Null)).await
+/// How a request's commands are executed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Single,
+    /// In order, but not atomically.
+    Pipeline,
+    Transaction,
 }
 
-/// Executes commands in order, but not atomically.
-pub(crate) async fn pipeline(State(app): State<AppState>, request: Request) -> ApiResult {
-    respond(Value::Array(execute(&app, request, false, commands).await?)).await
+pub(super) fn routes() -> Vec<Route> {
+    let example = r#"[["INCR", "visits"], ["GET", "greeting"]]"#;
+    vec![
+        route("/v1/redis", Mode::Single)
+            .named("redis", "Execute a Redis command")
+            .json_body("RedisCommand", r#"["SET", "greeting", "hello", "EX", 60]"#)
+            .json_response(200, "The reply", &[], "RedisReply"),
+        route("/v1/redis/pipeline", Mode::Pipeline)
+            .named("redisPipeline", "Execute a pipeline of Redis commands")
+            .json_body("RedisCommands", example)
+            .json_response(200, "One reply per command", &[], "RedisReplies"),
+        route("/v1/redis/multi-exec", Mode::Transaction)
+            .named("redisTransaction", "Execute Redis commands as one transaction")
+            .json_body("RedisCommands", example)
+            .json_response(200, "One reply per command", &[], "RedisReplies"),
+    ]
 }
 
-pub(crate) async fn transaction(State(app): State<AppState>, request: Request) -> ApiResult {
-    let mut replies = execute(&app, request, true, commands).await?;
-    let is_refused = replies.len() == 1 && replies[0].get("error").is_some();
-    respond(if is_refused { replies.remove(0) } else { Value::Array(replies) }).await
+fn route(path: &'static str, mode: Mode) -> Route {
+    let handler = move |State(app), request, headers, body| execute(app, mode, request, headers, body);
+    let mut route = Route::post(path, RouteAccess::Commands, handler).details(
+        "Uses the POST format of the Upstash REST API, so Upstash clients can use this address as their URL. \
+         With the header `Upstash-Encoding: base64`, strings in replies are base64-encoded, except \
+         `OK`. Without it, a string that is not valid UTF-8 is returned as `{\"value_b64\": …}`. \
+         A failed command returns `{\"error\": …}`. Its status is 400 if the command itself is at fault. \
+         Otherwise it has the status and `type` that `/v1/kv` would give.",
+    );
+    for status in [400, 403, 429, 500, 503, 504, 507] {
+        route = route.json_response(status, "The command failed", &[], "RedisReply");
+    }
+    route
 }
 
 async fn execute(
-    app: &AppState,
-    request: Request,
-    is_transaction: bool,
-    parse: impl Fn(Value) -> Result<Vec<Vec<Bytes>>>,
-) -> Result<Vec<Value>> {
-    let (parts, mut body) = request.into_parts();
-    let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(&parts.extensions)?;
-    let text =
-        request_body::read_json(&parts.headers, &mut body, app.value_body_bytes_max(), deadline).await?;
-    let body = serde_json::from_slice(&text).map_err(|error| bad_request(format!("bad JSON: {error}")))?;
-    let commands = parse(body)?;
+    app: AppState,
+    mode: Mode,
+    request: DataRequest,
+    headers: HeaderMap,
+    body: RequestBody,
+) -> ApiResult {
+    let text = body.json_text(app.value_body_bytes_max()).await?;
+    let commands = if mode == Mode::Single { vec![parse_command(&text)?] } else { parse_commands(&text)? };
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
-    let base64 = parts.headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
-    let replies = redis.run_json(JsonCommands { caller, commands, is_transaction, base64 });
+    let is_transaction = mode == Mode::Transaction;
+    let base64 = headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
+    let commands = JsonCommands { caller: request.caller, commands, is_transaction, base64 };
+    if let Some(refusal) = redis.refusal(&commands) {
+        return respond(json!({ "error": refusal }), None).await;
+    }
+    let replies = redis.run_json(commands);
     // By default, each command has the timeout that it has on the Redis port.
-    let Some(timeout) = query.wait("timeout")? else { return Ok(replies.await) };
-    tokio::time::timeout(timeout, replies).await.map_err(|_| {
-        let detail = format!("the commands did not finish within {timeout:?}; they may still take effect");
-        Error::unknown(ErrorKind::Timeout, detail)
-    })
+    let mut replies = match request.query.wait("timeout")? {
+        None => replies.await,
+        Some(timeout) => tokio::time::timeout(timeout, replies).await.map_err(|_| {
+            let detail =
+                format!("the commands did not finish within {timeout:?}; they may still take effect");
+            Error::unknown(ErrorKind::Timeout, detail)
+        })?,
+    };
+    let mut cause = None;
+    for reply in &mut replies {
+        cause = reply["error"].as_str().and_then(|text| redis.error_of(text));
+        if let Some(cause) = &cause {
+            reply["type"] = type_of(cause.kind).into();
+        }
+    }
+    let is_aborted = is_transaction && replies.len() == 1 && replies[0].get("error").is_some();
+    if mode == Mode::Single || is_aborted {
+        return respond(replies.pop().unwrap_or_default(), cause).await;
+    }
+    respond(Value::Array(replies), None).await
 }
 
-fn commands(body: Value) -> Result<Vec<Vec<Bytes>>> {
-    match body {
-        Value::Array(commands) if commands.len() <= REDIS_COMMANDS_MAX => {
-            commands.into_iter().map(parse_arguments).collect()
+fn parse_commands(text: &[u8]) -> Result<Vec<Vec<Bytes>>> {
+    let commands: Vec<&RawValue> = serde_json::from_slice(text).map_err(|error| {
+        bad_request(format!("expected a JSON array of commands: {:.200}", error.to_string()))
+    })?;
+    if commands.len() > REDIS_COMMANDS_MAX {
+        return Err(bad_request(format!("too many commands: the limit is {REDIS_COMMANDS_MAX}")));
+    }
+    commands.iter().map(|command| parse_command(command.get().as_bytes())).collect()
+}
+
+fn parse_command(text: &[u8]) -> Result<Vec<Bytes>> {
+    const EXPECTED: &str = r#"a command must be a non-empty JSON array, such as ["GET","key"]"#;
+    match serde_json::from_slice::<Vec<&RawValue>>(text) {
+        Ok(arguments) if !arguments.is_empty() => {
+            arguments.iter().map(|json| parse_argument(json.get())).collect()
         }
-        Value::Array(_) => Err(bad_request(format!("too many commands: the limit is {REDIS_COMMANDS_MAX}"))),
-        _ => Err(bad_request("expected an array of commands")),
+        Err(error) if !error.is_data() => Err(bad_request(format!("bad JSON: {error}; {EXPECTED}"))),
+        _ => Err(bad_request(EXPECTED)),
     }
 }
 
-/// Parses a command's arguments. Numbers and booleans are converted to text. Binary data has the same form as
-/// in replies.
-fn parse_arguments(command: Value) -> Result<Vec<Bytes>> {
-    let argument = |argument| match argument {
-        Value::String(text) => Ok(Bytes::from(text)),
-        Value::Number(number) => Ok(Bytes::from(number.to_string())),
-        Value::Bool(is) => Ok(Bytes::from(is.to_string())),
-        Value::Object(fields) if fields.len() == 1 => {
-            let bytes = fields.get("value_b64").and_then(Value::as_str).and_then(decode_base64);
+/// Binary data, in the same form as in replies.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Binary {
+    value_b64: String,
+}
+
+/// Returns the bytes of an argument. A number is passed on as it was written, because a float would round it.
+fn parse_argument(json: &str) -> Result<Bytes> {
+    match json.as_bytes().first() {
+        Some(b'-' | b'0'..=b'9' | b't' | b'f') => Ok(Bytes::copy_from_slice(json.as_bytes())),
+        Some(b'"') => serde_json::from_str::<String>(json)
+            .map(Bytes::from)
+            .map_err(|error| bad_request(format!("an argument is not a valid Unicode string: {error}"))),
+        Some(b'{') => {
+            let bytes =
+                serde_json::from_str(json).ok().and_then(|Binary { value_b64 }| decode_base64(&value_b64));
             bytes.map(Bytes::from).ok_or_else(|| bad_request("a binary argument needs base64 in value_b64"))
         }
         _ => Err(bad_request("command arguments must be strings, numbers, booleans or {\"value_b64\": …}")),
-    };
-    match command {
-        Value::Array(arguments) if !arguments.is_empty() => arguments.into_iter().map(argument).collect(),
-        _ => Err(bad_request("a command must be a non-empty array, such as [\"GET\",\"key\"]")),
     }
 }
 
@@ -102,13 +160,17 @@ fn charge(budget: usize, value: &Value) -> Option<usize> {
     }
 }
 
-async fn respond(reply: Value) -> ApiResult {
-    let status = match reply.get("error").and_then(Value::as_str) {
+/// Sends a reply. `cause` is the error of the cluster that it reports, if any.
+async fn respond(reply: Value, cause: Option<Error>) -> ApiResult {
+    let mut headers = HeaderMap::new();
+    let status = match cause {
+        Some(cause) => {
+            add_headers(&mut headers, &cause);
+            describe(cause.kind).0
+        }
+        None if reply.get("error").is_some() => StatusCode::BAD_REQUEST,
         None => StatusCode::OK,
-        Some(error) if error.starts_with("UNKNOWN ") => StatusCode::INTERNAL_SERVER_ERROR,
-        Some(error) if error.starts_with("NOPERM ") => StatusCode::FORBIDDEN,
-        Some(_) => StatusCode::BAD_REQUEST,
     };
     let is_heavy = charge(HEAVY_STRING_BYTES, &reply).is_none();
-    blocking::compute_if(is_heavy, move || json_with(status, HeaderMap::new(), &reply)).await
+    blocking::compute_if(is_heavy, move || json_with(status, headers, &reply)).await
 }

@@ -3,8 +3,8 @@
 //! A cursor never expires and works on any node. A key that exists throughout the scan appears in exactly one
 //! page. Each page is read at the requested consistency level, but the pages do not form a snapshot.
 
-use axum::http::StatusCode;
-use axum::http::request::Parts;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
@@ -15,11 +15,14 @@ use quorate_node::{Consistency, Scan, ScanPage, Scope};
 use serde::Serialize;
 
 use crate::AppState;
+use crate::extract::{DataRequest, NamespacePath};
+use crate::key_path::explain_namespaces;
 use crate::limits::{SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX};
-use crate::middleware::auth;
 use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow, freshness_headers, is_heavy, json};
+use crate::route::parameters::{CONSISTENCY, CURSOR, LIMIT, PREFIX, VALUES};
+use crate::route::{Route, RouteAccess, headers};
 
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
@@ -33,12 +36,27 @@ struct ScanBody<'a> {
     cursor: Option<String>,
 }
 
-pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiResult {
-    let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline(app.node.request_timeout())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/kv/{ns}", RouteAccess::Keys, scan)
+            .named("scan", "List a namespace's keys, page by page")
+            .details("A key that exists throughout the scan appears in exactly one page.")
+            .params(&[&PREFIX, &LIMIT, &CURSOR, &VALUES, &CONSISTENCY])
+            .json_response(200, "A page", &[&headers::CONSISTENCY, &headers::STALENESS], "Page")
+            .link("scan", r#"{"ns": "$request.path.ns", "query.cursor": "$response.body#/cursor"}"#),
+    ]
+}
+
+async fn scan(
+    State(app): State<AppState>,
+    request: DataRequest,
+    NamespacePath(namespace): NamespacePath,
+    uri: Uri,
+) -> ApiResult {
+    let DataRequest { caller, query, deadline } = request;
     let (consistency, _) = query.freshness()?;
     let scan = Scan {
-        namespace: app.node.namespace(namespace)?,
+        namespace: app.node.namespace(&namespace).map_err(|error| explain_namespaces(error, uri.path()))?,
         scope: Scope::All,
         cursor: query.get("cursor").map_or(Ok(0), decode_cursor)?,
         limit: limit(&query)?,
@@ -46,14 +64,12 @@ pub(crate) async fn scan(app: &AppState, namespace: &str, parts: &Parts) -> ApiR
         consistency,
     };
     let prefix = query.get("prefix").unwrap_or_default();
-    let caller = auth::caller(&parts.extensions)?;
     for command in if scan.values { &["scan", "get"][..] } else { &["scan"] } {
         caller.check_prefix(command, KeyAccess::READ, scan.namespace, prefix.as_bytes())?;
     }
     let page =
         app.node.scan_prefix(scan, prefix.as_bytes(), deadline).await.map_err(Error::without_outcome)?;
     let is_heavy = is_heavy(page.found.iter().filter_map(|(_, entry)| entry.as_ref()));
-    let namespace = namespace.to_owned();
     blocking::compute_if(is_heavy, move || page_response(&namespace, &page, consistency)).await
 }
 

@@ -3,28 +3,28 @@
 
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use quorate_auth::User;
 use quorate_common::api_types::TokenView;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::error::Error;
+use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
 use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 
-use super::operations::{AdminRequest, text_segment};
-use crate::middleware::auth;
+use crate::AppState;
+use crate::extract::{AdminRequest, JsonBody, TokenPath};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::{AppState, request_body};
-
-const ID_SEGMENT: usize = 2;
+use crate::route::RouteAccess::Admin;
+use crate::route::{JSON, Route, Schema};
 
 /// The body of `POST /v1/tokens`.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TokenBody {
+struct TokenBody {
     name: String,
     /// The rules of `ACL SETUSER`, such as `~user:* &* +@all -@admin db=default`, `admin` or `metrics`.
     allow: Vec<String>,
@@ -38,7 +38,7 @@ pub(crate) struct TokenBody {
 /// A newly created token. This is the only response that includes its secret.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct TokenCreated<'a> {
+struct TokenCreated<'a> {
     #[serde(flatten)]
     view: TokenView,
     token: &'a str,
@@ -47,60 +47,73 @@ pub(crate) struct TokenCreated<'a> {
 /// All tokens.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct Tokens {
+struct Tokens {
     tokens: Vec<TokenView>,
 }
 
 /// The result of deleting a token.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
-pub(crate) struct TokenDeleted {
+struct TokenDeleted {
     deleted: bool,
     id: String,
 }
 
-pub(crate) async fn list(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/tokens", Admin, list)
+            .named("listTokens", "List the tokens, without their secrets")
+            .returns::<Tokens>("The tokens"),
+        Route::get("/v1/tokens/{id}", Admin, show)
+            .named("showToken", "Show a token")
+            .returns::<TokenView>("The token"),
+        Route::post("/v1/tokens", Admin, create)
+            .named("createToken", "Create a token")
+            .details("The token's secret is returned only in this response.")
+            .example(r#"{"name": "app", "allow": ["~user:* +@all -@admin db=default"]}"#)
+            .response(201, "The token was created", &[], &[(JSON, Schema::of::<TokenCreated<'static>>())])
+            .link("showToken", r#"{"id": "$response.body#/id"}"#)
+            .errors(&[InvalidValue, Conflict, OperationRunning]),
+        Route::delete("/v1/tokens/{id}", Admin, delete)
+            .named("deleteToken", "Delete a token, revoking its access")
+            .returns::<TokenDeleted>("The token was deleted")
+            .errors(&[OperationRunning]),
+    ]
+}
+
+async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     let users = admin.with_deadline(app.node.users().list()).await?;
     json(&Tokens { tokens: users.stored().map(view).collect() })
 }
 
-pub(crate) async fn show(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let id = id(&request)?;
+async fn show(State(app): State<AppState>, admin: AdminRequest, TokenPath(id): TokenPath) -> ApiResult {
     let users = admin.with_deadline(app.node.users().list()).await?;
     let token = users.stored().find(|user| id_of(user) == id).ok_or_else(unknown)?;
     json(&view(token))
 }
 
-pub(crate) async fn create(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let caller = auth::caller(request.extensions())?;
-    let TokenBody { name, allow, expires_in_ms, operations_per_second } =
-        request_body::read_object(&app, request, admin.deadline).await?;
+async fn create(
+    State(app): State<AppState>,
+    admin: AdminRequest,
+    JsonBody(body): JsonBody<TokenBody>,
+) -> ApiResult {
+    let TokenBody { name, allow, expires_in_ms, operations_per_second } = body;
     let expires_in = expires_in_ms.map(Duration::from_millis);
     let request = TokenRequest { name, allow, expires_in, operations_per_second };
-    let (token, secret) = admin.with_deadline(app.node.users().create_token(&caller, request)).await?;
+    let (token, secret) = admin.with_deadline(app.node.users().create_token(&admin.caller, request)).await?;
     let created = TokenCreated { view: view(&token), token: secret.expose() };
     Ok((StatusCode::CREATED, json(&created)?).into_response())
 }
 
-pub(crate) async fn delete(State(app): State<AppState>, request: Request) -> ApiResult {
-    let admin = AdminRequest::parse(&app.node, request.uri())?;
-    let id = id(&request)?;
-    let caller = auth::caller(request.extensions())?;
-    if admin.with_deadline(app.node.users().delete(&caller, |user| id_of(user) == id)).await? == 0 {
+async fn delete(State(app): State<AppState>, admin: AdminRequest, TokenPath(id): TokenPath) -> ApiResult {
+    if admin.with_deadline(app.node.users().delete(&admin.caller, |user| id_of(user) == id)).await? == 0 {
         return Err(unknown().into());
     }
     json(&TokenDeleted { deleted: true, id })
 }
 
-fn id(request: &Request) -> Result<String> {
-    text_segment(request.uri(), ID_SEGMENT).ok_or_else(unknown)
-}
-
 fn unknown() -> Error {
-    Error::not_applied(ErrorKind::UnknownToken, "unknown token id")
+    Error::not_applied(UnknownToken, "unknown token id")
 }
 
 fn id_of(user: &User) -> String {

@@ -4,8 +4,7 @@
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
 //! condition fails, the others still execute. With a stale `X-Quorate-Fence`, neither list executes.
 
-use axum::body::Body;
-use axum::http::request::Parts;
+use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_auth::Caller;
@@ -17,12 +16,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
+use crate::extract::{DataRequest, RequestBody};
 use crate::key_request::parse_fence;
 use crate::limits::BATCH_OPERATIONS_MAX;
-use crate::middleware::auth;
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json, rejection_error};
+use crate::route::headers::GROUP_HEADERS;
+use crate::route::parameters::{FENCE, IDEMPOTENCY_KEY};
+use crate::route::{Route, RouteAccess};
 use crate::write_request::non_null;
 use crate::{AppState, idempotency, request_body};
 
@@ -63,22 +65,46 @@ struct TxnResponse {
     results: Vec<Box<RawValue>>,
 }
 
-pub(crate) async fn txn(app: &AppState, parts: &Parts, body: &mut Body) -> ApiResult {
-    let query = Query::parse(parts.uri.query())?;
-    let deadline = query.deadline(app.node.request_timeout())?;
-    let caller = auth::caller(&parts.extensions)?;
-    let text = request_body::read_json(&parts.headers, body, app.value_body_bytes_max(), deadline).await?;
+pub(super) fn routes() -> Vec<Route> {
+    use ErrorKind::{BadKey, DiskFull, InvalidValue, QuotaExceeded, StaleFence, UnknownNamespace};
+    let example = r#"{
+        "compare": [{"key": "{user:42}:lock", "present": false}],
+        "then": [{"op": "set", "key": "{user:42}:lock", "value": "me", "ttl_ms": 10000}],
+        "else": [{"op": "get", "key": "{user:42}:lock"}]}"#;
+    vec![
+        Route::post("/v1/txn", RouteAccess::Keys, txn)
+            .named("txn", "Compare keys, then execute either the `then` or the `else` operations")
+            .details(
+                "The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
+                 one group. With X-Quorate-Fence, all keys must be in the namespace of the lock, and a stale token \
+                 prevents both branches. The two headers cannot be combined.",
+            )
+            .params(&[&FENCE, &IDEMPOTENCY_KEY])
+            .json_body("TxnBody", example)
+            .json_response(200, "The branch that was executed, and its results", GROUP_HEADERS, "TxnResults")
+            .errors(&[BadKey, UnknownNamespace, InvalidValue, QuotaExceeded, DiskFull, StaleFence]),
+    ]
+}
+
+async fn txn(
+    State(app): State<AppState>,
+    request: DataRequest,
+    headers: HeaderMap,
+    body: RequestBody,
+) -> ApiResult {
+    let DataRequest { caller, query, deadline } = request;
+    let text = body.json_text(app.value_body_bytes_max()).await?;
     let txn: TxnRequest<'_> = request_body::object(&text)?;
-    let compared = txn.compare.iter().map(|one| one.condition(app)).collect::<Result<_>>()?;
-    let then = operations(app, &caller, &query, &txn.then, txn.compare.len())?;
-    let otherwise = operations(app, &caller, &query, &txn.otherwise, txn.compare.len())?;
+    let compared = txn.compare.iter().map(|one| one.condition(&app)).collect::<Result<_>>()?;
+    let then = operations(&app, &caller, &query, &txn.then, txn.compare.len())?;
+    let otherwise = operations(&app, &caller, &query, &txn.otherwise, txn.compare.len())?;
     let commands =
         |operations: &[(NamespacedKey, Command)]| operations.iter().map(|(_, c)| c.clone()).collect();
     let command = Branch { compared, then: commands(&then), otherwise: commands(&otherwise) };
     let command = Command::Branch(command);
     caller.check_command(&command)?;
-    let fence = fence_of(&parts.headers, &caller, &command)?;
-    let result = match (fence, idempotency::parse_idempotency_key(&parts.headers, &caller)?, command) {
+    let fence = fence_of(&headers, &caller, &command)?;
+    let result = match (fence, idempotency::parse_idempotency_key(&headers, &caller)?, command) {
         (None, None, command) => app.node.write(command, deadline).await?,
         (None, Some(name), command) => app.node.write_idempotent(command, &name, deadline).await?,
         (Some(fence), None, Command::Branch(branch)) => {

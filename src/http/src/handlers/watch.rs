@@ -7,8 +7,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, header};
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
@@ -24,19 +24,25 @@ use quorate_util::clock;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::operations::text_segment;
 use crate::AppState;
+use crate::extract::{DataRequest, NamespacePath};
 use crate::limits::WATCH_ENDS_WITHIN;
-use crate::middleware::auth;
-use crate::problem::ApiResult;
+use crate::problem::{ApiResult, Problem};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow};
+use crate::route::parameters::{AFTER, ONE_KEY, PREFIX, PROGRESS, STREAM_DURATION, VALUES};
+use crate::route::{Route, RouteAccess, Schema, parameters};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-const NAMESPACE_SEGMENT: usize = 2;
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
-const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
+const EVENT_STREAM: &str = "text/event-stream";
+/// The headers of a stream. They keep proxies from buffering or compressing it, which would delay events.
+const HEADERS: [(HeaderName, &str); 3] = [
+    (header::CONTENT_TYPE, EVENT_STREAM),
+    (header::CACHE_CONTROL, "no-store, no-transform"),
+    (HeaderName::from_static("x-accel-buffering"), "no"),
+];
 
 /// The data of an event about one key.
 #[derive(Debug, Serialize)]
@@ -90,14 +96,12 @@ struct ProgressView {
     at_ms: i64,
 }
 
-/// A parsed watch request: what to watch, the cursor to resume from, and the stream's duration. The stream
-/// must start before the deadline.
+/// A parsed watch request: what to watch, the cursor to resume from, and the stream's duration.
 struct WatchRequest {
     namespace: NamespaceId,
     watch: WatchSpec,
     cursor: Option<WatchCursor>,
     duration: Option<Duration>,
-    deadline: Instant,
 }
 
 /// A stream of events to one client.
@@ -105,6 +109,8 @@ struct WatchStream {
     node: ClusterNode,
     caller: Caller,
     watcher: Watcher,
+    /// The watched key, if there is only one.
+    key: Option<Key>,
     namespace: NamespaceId,
     /// An epoch in which the name in the request meant `namespace`.
     namespace_epoch: u64,
@@ -113,19 +119,38 @@ struct WatchStream {
     ends: Option<Instant>,
 }
 
-/// Starts an event stream. It ends when the node stops, the user changes or the namespace is deleted.
-pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiResult {
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/watch/{ns}", RouteAccess::Keys, watch)
+            .named("watch", "Watch a namespace for key changes")
+            .details(
+                "The response is a stream of server-sent events: `put`, `delete`, `expire`, `evict`, \
+                 `invalidate`, `progress` and `reset`. Each change is delivered exactly once and in order per \
+                 key, even if the client resumes on another node. A node that cannot continue sends `end`, \
+                 whose data is a problem.",
+            )
+            .params(&[&PREFIX, &ONE_KEY, &VALUES, &PROGRESS, &AFTER, &parameters::LAST_EVENT_ID, &STREAM_DURATION])
+            .response(200, "The events", &[], &[(EVENT_STREAM, Schema::Named("WatchEvent"))])
+            .errors(&[ErrorKind::BadKey]),
+    ]
+}
+
+async fn watch(
+    State(app): State<AppState>,
+    request: DataRequest,
+    NamespacePath(name): NamespacePath,
+    headers: HeaderMap,
+) -> ApiResult {
     let received_at = Instant::now();
-    let WatchRequest { namespace, watch, cursor, duration: within, deadline } = parse(&app.node, parts)?;
-    let caller = auth::caller(&parts.extensions)?;
+    let DataRequest { caller, query, deadline } = request;
+    let WatchRequest { namespace, watch, cursor, duration: within } =
+        parse(app.node.namespace(&name)?, &query, &headers)?;
     match &watch.key {
         Some(key) => caller.check_key("get", KeyAccess::READ, key)?,
         None => caller.check_prefix("get", KeyAccess::READ, namespace, &watch.prefix)?,
     }
     // The stream would end at once, and the client would reconnect to this node instead of trying another.
-    if app.node.storage().is_draining() {
-        return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping").into());
-    }
+    check_node(&app.node, watch.key.as_ref())?;
     let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
     let namespace_epoch =
         app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;
@@ -134,6 +159,7 @@ pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiRes
     } else {
         "timed out starting the watch: not every Raft group has a reachable leader; retry"
     };
+    let key = watch.key.clone();
     let mut watcher = app.node.watches().watch(watch, cursor);
     let late = || Error::of_read(ErrorKind::NoLeader, detail);
     timeout_at(deadline, watcher.begin()).await.map_err(|_| late())?;
@@ -142,6 +168,7 @@ pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiRes
         node: app.node.clone(),
         caller,
         watcher,
+        key,
         namespace,
         namespace_epoch,
         received_at,
@@ -151,18 +178,28 @@ pub(crate) async fn watch(app: &AppState, parts: &Parts, _: &mut Body) -> ApiRes
         let event = stream.next().await?;
         Some((Ok::<_, Error>(event), stream))
     }));
-    let no_store = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(([(header::CONTENT_TYPE, EVENT_STREAM), no_store], body).into_response())
+    Ok((HEADERS, body).into_response())
 }
 
-fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
-    let name = text_segment(&parts.uri, NAMESPACE_SEGMENT);
-    let name = name.ok_or_else(|| bad_request("the namespace is not percent-encoded UTF-8"))?;
-    let namespace = node.namespace(&name)?;
-    let query = Query::parse(parts.uri.query())?;
+/// Checks that this node still learns of changes. One group without a quorum does not end the watch of a
+/// namespace, because no other node may be able to do better, and the other groups' events still arrive.
+fn check_node(node: &ClusterNode, key: Option<&Key>) -> Result<()> {
+    if node.storage().is_draining() {
+        return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping; resume at another node"));
+    }
+    let router = &node.requests().router;
+    let group = key.and_then(|key| router.group_of(key.slot()).ok());
+    if node.is_unavailable() || group.is_some_and(|group| router.is_down(group)) {
+        let detail = "this node reaches no majority for the watched keys; resume at another node";
+        return Err(Error::of_read(ErrorKind::NoLeader, detail));
+    }
+    Ok(())
+}
+
+fn parse(namespace: NamespaceId, query: &Query, headers: &HeaderMap) -> Result<WatchRequest> {
     let key = query.get("key").map(|key| Key::new(namespace, key.as_bytes())).transpose();
     let key = key.map_err(|error| Error::of_read(ErrorKind::BadKey, error.to_string()))?;
-    let header = parts.headers.get(LAST_EVENT_ID).map(HeaderValue::to_str).transpose();
+    let header = headers.get(LAST_EVENT_ID).map(HeaderValue::to_str).transpose();
     let header = header.map_err(|_| bad_request("Last-Event-ID is not a valid watch cursor"))?;
     let event_id = header.or(query.get("after")).filter(|text| !text.is_empty());
     let cursor = event_id.map(|text| parse_event_id(text, namespace)).transpose()?;
@@ -173,13 +210,7 @@ fn parse(node: &ClusterNode, parts: &Parts) -> Result<WatchRequest> {
         values: query.get("values").is_none() || query.flag("values")?,
         progress_every: query.wait("progress")?.unwrap_or(WATCH_PROGRESS_DEFAULT).max(PROGRESS_MIN),
     };
-    Ok(WatchRequest {
-        namespace,
-        watch,
-        cursor,
-        duration: query.wait("for")?,
-        deadline: query.deadline(node.request_timeout())?,
-    })
+    Ok(WatchRequest { namespace, watch, cursor, duration: query.wait("for")? })
 }
 
 /// Returns the cursor in an event id. If the name meant another namespace when the id was sent, this is a
@@ -195,14 +226,26 @@ fn bad_request(detail: &str) -> Error {
 }
 
 impl WatchStream {
+    /// Returns the next events. The last is `end`, with the reason, unless the requested duration has passed.
     async fn next(&mut self) -> Option<Bytes> {
+        self.next_changes().await.unwrap_or_else(|error| {
+            self.ends = Some(Instant::now());
+            let problem = serde_json::to_string(&Problem::from_error(&error.without_outcome(), None)).ok()?;
+            Some(format!("event: end\ndata: {problem}\n\n").into())
+        })
+    }
+
+    async fn next_changes(&mut self) -> Result<Option<Bytes>> {
         loop {
             let now = Instant::now();
-            if self.ends.is_some_and(|ends| ends <= now)
-                || self.node.storage().is_draining()
-                || !self.is_permitted()
-            {
-                return None;
+            if self.ends.is_some_and(|ends| ends <= now) {
+                return Ok(None);
+            }
+            check_node(&self.node, self.key.as_ref())?;
+            if !self.is_permitted() {
+                let detail =
+                    "the user has changed, or its token is no longer valid; resume to be checked again";
+                return Err(Error::of_read(ErrorKind::Unauthenticated, detail));
             }
             let next_check = now + WATCH_ENDS_WITHIN;
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
@@ -213,22 +256,14 @@ impl WatchStream {
             let text = timeout_at(until, self.watcher.next_text(write)).await;
             // The check follows the events, which may already be those of the database's next namespace.
             let deadline = Instant::now() + self.node.request_timeout();
-            if self
-                .node
-                .namespaces()
-                .is_deleted_since(namespace, self.namespace_epoch, deadline)
-                .await
-                .ok()?
-            {
+            if self.node.namespaces().is_deleted_since(namespace, self.namespace_epoch, deadline).await? {
                 self.ends = Some(now);
                 let mut reset = Vec::new();
-                write(&mut reset, &WatchEvent::Reset, &WatchCursor::default()).ok()?;
-                return Some(reset.into());
+                write(&mut reset, &WatchEvent::Reset, &WatchCursor::default()).map_err(Error::internal)?;
+                return Ok(Some(reset.into()));
             }
             if let Ok(text) = text {
-                return text
-                    .inspect_err(|error| tracing::error!(%error, "failed to serialise a change event"))
-                    .ok();
+                return text.map(Some).map_err(Error::internal);
             }
         }
     }

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
 use quorate_cluster::ClusterNode;
@@ -25,9 +25,14 @@ use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
 use crate::problem;
+use crate::response::ascii;
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+
+/// A stored response is stale after the next write, and a shared cache would serve it without a token. Unlike
+/// `no-store`, this lets a client keep its copy, and validate it with `If-None-Match`.
+const REVALIDATE: HeaderValue = HeaderValue::from_static("private, no-cache");
 
 /// A router wrapped with tracing and metrics. This is not a tower layer, because a layer would cost as much
 /// as serving a small request.
@@ -66,7 +71,7 @@ impl InstrumentedRouter {
             }
             problem::render(&mut response, &error, id.as_str());
         }
-        response.headers_mut().insert(REQUEST_ID, id.header());
+        response.headers_mut().entry(header::CACHE_CONTROL).or_insert(REVALIDATE);
         let took = started.elapsed();
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {
@@ -80,6 +85,7 @@ impl InstrumentedRouter {
                 node.slow_log().record(slow, active);
             }
         }
+        response.headers_mut().insert(REQUEST_ID, id.0);
         response
     }
 }
@@ -97,21 +103,16 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// The id that correlates a request with its response and its log lines:
 /// 1 to `REQUEST_ID_BYTES_MAX` letters, digits and `-_.:/+=`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RequestId(String);
+struct RequestId(HeaderValue);
 
 impl RequestId {
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
-        let given =
-            headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).filter(|id| is_valid_request_id(id));
-        Self(given.map_or_else(|| format!("{:016x}", quorate_util::random::bits64()), str::to_owned))
+    fn from_headers(headers: &HeaderMap) -> Self {
+        let given = headers.get(REQUEST_ID).filter(|id| id.to_str().is_ok_and(is_valid_request_id));
+        Self(given.cloned().unwrap_or_else(|| ascii(format!("{:016x}", quorate_util::random::bits64()))))
     }
 
-    pub(crate) fn as_str(&self) -> &str {
-        &self.0
-    }
-
-    pub(crate) fn header(&self) -> HeaderValue {
-        HeaderValue::from_str(&self.0).expect("a request id is a valid header value")
+    fn as_str(&self) -> &str {
+        self.0.to_str().unwrap_or_default()
     }
 }
 

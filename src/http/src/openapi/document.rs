@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::ErrorKind;
+use quorate_common::error::{Error, ErrorKind};
 use quorate_node::VERSION;
 use serde_json::{Map, Value, json};
-use utoipa::ToSchema;
 
-use super::operation_builder::OperationSpec;
-use super::{headers, parameters, paths, problems, schemas};
+use super::schemas;
+use crate::handlers::TAGS;
+use crate::problem::{Problem, describe, type_of};
+use crate::route::Schema;
+use crate::route::headers::{HeaderSpec, REQUEST_ID};
+use crate::route::parameters::{IF_ABSENT, Location, Parameter, Values};
 
 /// The introduction of the OpenAPI document.
 const ABOUT: &str = "A strongly consistent, Raft-replicated, sharded cache.\n\nAny node accepts any request and forwards \
@@ -20,53 +23,94 @@ const ABOUT: &str = "A strongly consistent, Raft-replicated, sharded cache.\n\nA
 /// An OpenAPI document under construction.
 #[derive(Debug, Default)]
 pub(super) struct Document {
-    paths: BTreeMap<&'static str, Map<String, Value>>,
-    schemas: BTreeMap<String, Value>,
-    responses: BTreeMap<String, Value>,
-    examples: BTreeMap<String, Value>,
+    pub(super) paths: BTreeMap<String, Map<String, Value>>,
+    /// The shared definitions, by their section and name.
+    components: BTreeMap<&'static str, Map<String, Value>>,
 }
 
 impl Document {
-    /// Adds the description of one method of one path. Path parameters are taken from the path.
-    ///
-    /// # Panics
-    /// Panics if this method of the path is already described.
-    pub(super) fn add(&mut self, method: &str, path: &'static str, operation: OperationSpec) {
-        let described = operation.describe(self, path);
-        let known = self.paths.entry(path).or_default().insert(method.to_owned(), described);
-        assert!(known.is_none(), "{method} {path} is described twice");
+    /// Adds a shared definition, and returns a reference to it.
+    pub(super) fn component(&mut self, section: &'static str, name: &str, definition: Value) -> Value {
+        self.components.entry(section).or_default().insert(name.to_owned(), definition);
+        json!({ "$ref": format!("#/components/{section}/{name}") })
     }
 
-    /// Adds the schema of a type and all schemas it refers to. Returns a reference to it.
-    pub(super) fn schema<T: ToSchema>(&mut self) -> Value {
-        let mut all = vec![(T::name().into_owned(), T::schema())];
-        T::schemas(&mut all);
-        for (name, schema) in all {
-            let schema = serde_json::to_value(schema).expect("a schema is JSON");
-            self.schemas.entry(name).or_insert(schema);
+    pub(super) fn schema(&mut self, schema: Schema) -> Value {
+        match schema {
+            Schema::Named(name) => schemas::reference(name),
+            Schema::Derived(derive) => {
+                let all = derive();
+                for (name, schema) in &all {
+                    self.component("schemas", name, json!(schema));
+                }
+                schemas::reference(&all[0].0)
+            }
+            Schema::Any => json!({}),
+            Schema::Text => json!({ "type": "string" }),
+            Schema::Bytes => json!({ "type": "string", "format": "binary" }),
         }
-        schemas::reference(&T::name())
     }
 
-    /// Adds the OpenAPI response for the errors of one HTTP status. Returns a reference to it.
-    pub(super) fn problems(&mut self, status: u16, kinds: &[ErrorKind]) -> Value {
-        let (name, response) = problems::response(status, kinds);
-        let reference = json!({ "$ref": format!("#/components/responses/{name}") });
-        self.responses.entry(name).or_insert(response);
-        reference
+    pub(super) fn parameter(&mut self, parameter: &Parameter) -> Value {
+        let Parameter { name, location, text, values, is_required } = *parameter;
+        let location = match location {
+            Location::Path => "path",
+            Location::Query => "query",
+            Location::Header => "header",
+        };
+        let schema = match values {
+            Values::Text(min, None) => json!({ "type": "string", "minLength": min }),
+            Values::Text(min, Some(max)) => json!({ "type": "string", "minLength": min, "maxLength": max }),
+            Values::Number(min, max) => json!({ "type": "integer", "minimum": min, "maximum": max }),
+            Values::Choice(names) => json!({ "type": "string", "enum": names }),
+            Values::Pattern(pattern, example) => {
+                json!({ "type": "string", "pattern": pattern, "examples": [example] })
+            }
+        };
+        // `If-None-Match` has other values for a write than for a read.
+        let variant = if text == IF_ABSENT.text { "-any" } else { "" };
+        let definition = json!({ "name": name, "in": location, "description": text, "required": is_required, "schema": schema });
+        self.component("parameters", &format!("{location}-{name}{variant}"), definition)
     }
 
-    /// Adds an example error response to the OpenAPI document for each of `kinds`.
-    pub(super) fn add_examples(&mut self, kinds: &[ErrorKind]) {
-        self.examples.extend(kinds.iter().map(|kind| problems::example(*kind)));
+    /// Returns references to these response headers and to `X-Request-Id`, which every response has.
+    pub(super) fn headers(&mut self, headers: &[&HeaderSpec]) -> Value {
+        let mut references = Map::new();
+        for HeaderSpec { name, text, always, kind } in headers.iter().copied().chain([&REQUEST_ID]) {
+            let variant = if *always { "" } else { "-optional" };
+            let definition = json!({ "description": text, "required": always, "schema": { "type": kind } });
+            references.insert(
+                (*name).to_owned(),
+                self.component("headers", &format!("{name}{variant}"), definition),
+            );
+        }
+        references.into()
+    }
+
+    /// Returns the content of an error response (RFC 9457) with one of these kinds, which have this status.
+    pub(super) fn problem(&mut self, status: u16, kinds: &[ErrorKind]) -> Value {
+        let mut examples = Map::new();
+        for &kind in kinds {
+            let (_, name, title) = describe(kind);
+            let error = Error::of_read(kind, title);
+            let example = json!({ "value": Problem::from_error(&error, Some("4f1d2c3b5a697887")) });
+            examples.insert(name.to_owned(), self.component("examples", name, example));
+        }
+        // Unlike `allOf`, keywords beside a reference leave generated clients with one type for all errors.
+        let mut schema = self.schema(Schema::of::<Problem<'static>>());
+        let types: Vec<_> = kinds.iter().map(|kind| type_of(*kind)).collect();
+        schema["properties"] = json!({ "type": { "enum": types }, "status": { "enum": [status] } });
+        json!({ "schema": schema, "examples": examples })
     }
 
     /// Returns the complete document.
     pub(super) fn finish(mut self) -> Value {
-        self.schema::<crate::problem::Problem<'static>>();
         for (name, schema) in schemas::hand_written() {
-            self.schemas.insert(name.to_owned(), schema);
+            self.component("schemas", name, schema);
         }
+        self.component("securitySchemes", "bearerAuth", json!({ "type": "http", "scheme": "bearer" }));
+        let tags: Vec<_> =
+            TAGS.iter().map(|(name, text, _)| json!({ "name": name, "description": text })).collect();
         json!({
             "openapi": "3.1.0",
             "info": {
@@ -78,21 +122,9 @@ impl Document {
             "servers": [{ "url": "/" }],
             // No token is needed unless authentication is on.
             "security": [{}, { "bearerAuth": [] }],
-            "tags": tags(),
+            "tags": tags,
             "paths": self.paths,
-            "components": {
-                "schemas": self.schemas,
-                "responses": self.responses,
-                "parameters": parameters::all(),
-                "headers": headers::all(),
-                "examples": self.examples,
-                "securitySchemes": { "bearerAuth": { "type": "http", "scheme": "bearer" } },
-            },
+            "components": self.components,
         })
     }
-}
-
-fn tags() -> Value {
-    let tags = paths::TAGS.iter().map(|(name, text)| json!({ "name": name, "description": text }));
-    tags.collect()
 }

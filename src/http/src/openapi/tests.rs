@@ -7,10 +7,16 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use super::document::Document;
-use super::*;
+use super::operation;
+use crate::handlers::{openapi, routes};
 
-static DESCRIPTION: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(TEXT).expect("the generated OpenAPI document is valid JSON"));
+static DESCRIPTION: LazyLock<Value> = LazyLock::new(|| {
+    let mut document = Document::default();
+    for route in routes() {
+        operation::add(&mut document, route);
+    }
+    document.finish()
+});
 
 /// Recursively collects the values of all keys called `name`.
 fn all<'a>(name: &str, value: &'a Value, found: &mut Vec<&'a Value>) {
@@ -80,18 +86,17 @@ fn operation_ids_are_unique_and_links_resolve() {
 }
 
 #[test]
-fn undocumented_paths_are_detected() {
-    let describes = |route| route_inputs(route).is_some();
-    assert!(describes("/livez") && describes("/v1/kv/{ns}/") && describes("/v1/raw/{ns}/{*key}"));
-    assert!(!describes("/v1/none") && !describes("/v1/raw/{ns}"));
+fn only_the_console_is_undocumented() {
+    for route in routes() {
+        let is_console = route.path == "/" || route.path.starts_with("/console");
+        assert_eq!(route.description.name.is_none(), is_console, "{route:?}");
+    }
 }
 
 /// The file is compiled into the server, so it is rewritten only on request.
 #[test]
 fn openapi_json_is_up_to_date() {
-    let mut document = Document::default();
-    paths::add(&mut document);
-    let generated = format!("{:#}\n", document.finish());
+    let generated = format!("{:#}\n", *DESCRIPTION);
     if generated != openapi() {
         assert!(
             std::env::var_os("UPDATE_DOCS").is_some(),

@@ -1,6 +1,6 @@
 //! Calls every HTTP endpoint with no token, an invalid one, an insufficient one and a sufficient one.
 
-use quorate_http::{ENDPOINTS, RouteAccess};
+use quorate_http::{RouteAccess, routes};
 
 use super::report;
 use crate::support::{AuthCluster, HttpResponse};
@@ -51,11 +51,15 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
     let reads = matches!(method, "GET" | "HEAD");
     match access {
         RouteAccess::Open | RouteAccess::Health => (&["metrics"], Vec::new()),
+        RouteAccess::Admin if pattern.ends_with("/functions") => {
+            (&["admin ~* +@all"], vec!["~* +@all -@admin", "metrics"])
+        }
         RouteAccess::Admin => (&["admin"], vec!["~* +@all -@admin", "metrics"]),
         RouteAccess::Metrics => (&["metrics"], vec!["~* +@all -@admin", "admin"]),
-        RouteAccess::Keys
-            if matches!(pattern, "/v1/batch" | "/v1/txn") || pattern.starts_with("/v1/redis") =>
-        {
+        RouteAccess::Commands => {
+            (&["~user:* +@all -@admin db=default"], vec!["~other:* +@all -@admin db=default", "admin"])
+        }
+        RouteAccess::Keys if matches!(pattern, "/v1/batch" | "/v1/txn") => {
             (&["~user:* +@all -@admin db=default"], vec!["~other:* +@all -@admin db=default", "admin"])
         }
         RouteAccess::Keys if pattern.starts_with("/v1/mirror") && (reads || pattern.ends_with("/states")) => {
@@ -118,8 +122,10 @@ async fn every_endpoint_requires_its_permission() {
     let secured = AuthCluster::single().await;
     let mut calls = [0; 4];
     let mut made = 0;
-    for (pattern, methods, access) in ENDPOINTS {
-        for method in *methods {
+    for (route, pattern) in routes().iter().flat_map(|route| route.patterns().map(move |path| (route, path)))
+    {
+        let access = route.access();
+        for method in route.methods() {
             let what = format!("{method} {pattern}");
             let (path, body) = example(pattern, method);
             let open = matches!(access, RouteAccess::Open | RouteAccess::Health);
@@ -130,7 +136,7 @@ async fn every_endpoint_requires_its_permission() {
                 assert_eq!(refused, !open, "{what} {token:?}: {status}");
                 calls[at] += 1;
             }
-            let (right, wrong) = rules(*access, pattern, method);
+            let (right, wrong) = rules(access, pattern, method);
             for rule in wrong {
                 made += 1;
                 let (id, token) = secured.token(&format!("t{made}"), &[rule]).await;
@@ -155,5 +161,19 @@ async fn every_endpoint_requires_its_permission() {
     report(&format!(
         "endpoints: {none} calls without a token, {wrong} with a wrong one, {other} with another scope, {right} allowed"
     ));
+    secured.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn paths_and_methods_without_a_route_require_admin() {
+    let secured = AuthCluster::single().await;
+    let (_, token) = secured.token("app", &["~* +@all -@admin"]).await;
+    let paths = ["/v1/new", "/livez/", "//livez", "/LIVEZ", "/v1/kv", "/v1/kv/", "/v1/batch/x"];
+    for (method, path) in
+        paths.map(|path| ("GET", path)).into_iter().chain([("PUT", "/v1/batch"), ("POST", "/livez")])
+    {
+        assert_eq!(secured.call(None, method, path, "").await.status, 401, "{method} {path}");
+        assert_eq!(secured.call(Some(&token), method, path, "").await.status, 403, "{method} {path}");
+    }
     secured.stop().await;
 }

@@ -1,6 +1,6 @@
 //! No route ignores a part of a request: a false condition or an unknown input changes nothing.
 
-use quorate_http::{ENDPOINTS, RouteAccess};
+use quorate_http::{Route, RouteAccess, routes};
 use serde_json::{Value, json};
 
 use crate::support::{Client, Cluster, HttpResponse};
@@ -89,7 +89,7 @@ impl Example {
             }
             let words = match self.path.split(['/', '?']).nth(2) {
                 Some("redis") => vec!["array"],
-                Some("import" | "mirror") => vec![name, "invalid", "format"],
+                Some("import" | "mirror") => vec![name, "invalid", "format", "no body"],
                 Some("backup") => vec![name, "no body", "missing field"],
                 _ => vec![name, "no body"],
             };
@@ -97,6 +97,10 @@ impl Example {
         }
         variants
     }
+}
+
+fn routes_and_patterns() -> impl Iterator<Item = (&'static Route, &'static str)> {
+    routes().iter().flat_map(|route| route.patterns().map(move |pattern| (route, pattern)))
 }
 
 async fn create_keys(client: &Client) {
@@ -128,9 +132,9 @@ async fn false_conditions_and_unknown_inputs_change_nothing_on_any_route() {
     assert_eq!(before.len(), 2);
     let mut failures = Vec::new();
     let mut requests = 0;
-    for (pattern, methods, _) in ENDPOINTS {
-        for method in *methods {
-            let is_read = matches!(*method, "GET" | "HEAD");
+    for (route, pattern) in routes_and_patterns() {
+        for method in route.methods() {
+            let is_read = matches!(method, "GET" | "HEAD");
             let mut example = Example::of(pattern, method);
             if pattern.starts_with("/v1/watch") {
                 example.path += "for=1ms";
@@ -151,7 +155,7 @@ async fn false_conditions_and_unknown_inputs_change_nothing_on_any_route() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    println!("{requests} requests to {} routes", ENDPOINTS.len());
+    println!("{requests} requests to {} routes", routes().len());
     cluster.stop().await;
 }
 
@@ -160,12 +164,12 @@ async fn false_conditions_and_unknown_inputs_change_nothing_on_any_route() {
 async fn headers_of_proxies_do_not_prevent_writes() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
-    for (pattern, methods, access) in ENDPOINTS {
+    for (route, pattern) in routes_and_patterns() {
         let is_binary = pattern.starts_with("/v1/import") || pattern.starts_with("/v1/mirror");
-        if *access != RouteAccess::Keys || is_binary {
+        if !matches!(route.access(), RouteAccess::Keys | RouteAccess::Commands) || is_binary {
             continue;
         }
-        for method in methods.iter().filter(|method| !matches!(**method, "GET" | "HEAD")) {
+        for method in route.methods().filter(|method| !matches!(*method, "GET" | "HEAD")) {
             create_keys(client).await;
             let before = all_keys(client).await;
             let mut example = Example::of(pattern, method);

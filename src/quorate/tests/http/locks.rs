@@ -35,7 +35,7 @@ async fn lock_is_exclusive_and_fences_writes() {
     });
     assert!(released);
     assert!(next.json(200)["fence"].as_u64() > taken["fence"].as_u64());
-    write(r#"{"value":"too late"}"#).await.not_applied(412, "version-mismatch");
+    write(r#"{"value":"too late"}"#).await.not_applied(412, "stale-fence");
     assert_eq!(client.get("/v1/kv/$ns/report").await.json(200)["value"], "by a");
     cluster.stop().await;
 }
@@ -64,5 +64,5 @@ async fn invalid_lock_requests_are_rejected() {
     }
     let headers = [("X-Quorate-Fence", "free=1")];
     let refused = client.send("DELETE", "/v1/kv/$ns/lock:taken", &headers, "").await;
-    refused.not_applied(412, "version-mismatch");
+    refused.not_applied(412, "stale-fence");
 }

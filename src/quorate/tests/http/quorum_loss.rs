@@ -161,3 +161,31 @@ async fn leader_that_loses_its_quorum_with_writes_in_flight_refuses_later_writes
     .await;
     refusal.not_applied(503, "no-leader");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the request timeout"]
+async fn watch_ends_with_a_reason_and_redis_commands_get_503_without_a_quorum() {
+    let mut cluster = Cluster::of_with(3, default_request_timeout).await;
+    let watcher = quorate_client::Client::connect([cluster.servers[0].http.to_string()]).unwrap();
+    let request = quorate_client::ApiRequest::new(axum::http::Method::GET, "/v1/watch/default?for=60s");
+    let stream = watcher.open(&request).await.unwrap();
+    for server in cluster.servers.drain(1..) {
+        server.kill();
+    }
+    let events = http_body_util::BodyExt::collect(stream).await.unwrap().to_bytes();
+    let last = std::str::from_utf8(&events).unwrap().split_terminator("\n\n").last().unwrap();
+    let reason: Value = serde_json::from_str(last.strip_prefix("event: end\ndata: ").expect(last)).unwrap();
+    assert_eq!(reason["type"], "/problems/no-leader");
+
+    let client = cluster.client(0);
+    client.get("/v1/watch/default").await.problem(503, "no-leader");
+    client.get("/v1/kv/default/k").await.problem(503, "no-leader");
+    for (path, body) in
+        [("", r#"["GET","k"]"#), ("", r#"["SET","k",1]"#), ("/multi-exec", r#"[["SET","k",1]]"#)]
+    {
+        let reply = client.post(&format!("/v1/redis{path}"), body).await;
+        assert_eq!(reply.json(503)["type"], "/problems/no-leader", "{body}");
+        reply.header("retry-after").parse::<u64>().unwrap();
+    }
+    cluster.stop().await;
+}

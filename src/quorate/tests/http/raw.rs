@@ -60,11 +60,9 @@ async fn raw_read_has_http_caching_headers() {
     let put = client.put(&format!("{PATH}?ttl=30s"), "x").await;
     assert_eq!(put.json(201)["expires_in_ms"], 30_000);
     let get = client.get(PATH).await;
-    let left: u64 = get.header("cache-control").strip_prefix("max-age=").unwrap().parse().unwrap();
+    let left: u64 = get.header("cache-status").strip_prefix("quorate; hit; ttl=").unwrap().parse().unwrap();
     assert!(left <= 30);
-    assert_eq!(get.header("cache-status"), format!("quorate; hit; ttl={left}"));
     assert_eq!(get.header("etag"), put.header("etag"));
-    get.header("age").parse::<u64>().unwrap();
     assert_eq!(get.header("x-content-type-options"), "nosniff");
 }
 
@@ -96,4 +94,20 @@ async fn bodies_that_contradict_their_type_are_refused() {
         client.send("PUT", PATH, &[("Content-Type", media_type)], "x").await.not_applied(415, "media-type");
     }
     client.get(PATH).await.problem(404, "miss");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_response_may_be_shared_or_reused_without_validation() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let put = client.put(&format!("{PATH}?ttl=1h"), "x").await;
+    let validated = client.send("GET", PATH, &[("If-None-Match", put.header("etag"))], "").await;
+    assert_eq!(validated.status, 304);
+    let mut responses = vec![put, validated];
+    for path in [PATH, "/v1/kv/$ns/none", "/v1/kv/$ns", "/v1/cluster", "/readyz", "/metrics", "/none"] {
+        responses.push(client.get(path).await);
+    }
+    for response in responses {
+        assert_eq!(response.header("cache-control"), "private, no-cache", "{response:?}");
+    }
 }

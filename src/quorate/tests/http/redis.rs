@@ -42,7 +42,7 @@ async fn replies_use_the_upstash_format() {
         client.post("/v1/redis", bad).await.not_applied(400, "bad-request");
     }
     let silent = json!([["CLIENT", "REPLY", "OFF"], ["GET", "a"]]).to_string();
-    client.post("/v1/redis/pipeline", &silent).await.json(200);
+    client.post("/v1/redis/pipeline", &silent).await.json(400);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(
         redis.call("CLIENT LIST").await.matches("id=").count(),
@@ -67,5 +67,48 @@ async fn token_permissions_apply_to_redis_over_http() {
     let response = call(write).await.json(403);
     assert!(response["error"].as_str().unwrap().starts_with("NOPERM"), "{response}");
     cluster.call(None, "POST", "/v1/redis", "[\"PING\"]").await.not_applied(401, "unauthenticated");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn numbers_are_passed_on_as_their_text() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    for number in ["0.9452706955539223", "123456789012345678901234567890", "1.50", "1E400", "-0"] {
+        let reply = client.post("/v1/redis", &format!(r#"["ECHO", {number} ]"#)).await;
+        assert_eq!(reply.json(200), json!({"result": number}));
+        let replies =
+            client.post("/v1/redis/multi-exec", &format!(r#"[["SET","n",{number}],["GET","n"]]"#)).await;
+        assert_eq!(replies.json(200)[1], json!({"result": number}));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_that_need_a_connection_are_refused_with_an_alternative() {
+    let cluster = Cluster::single().await;
+    let client = cluster.client(0);
+    let set = json!(["SET", "k", 1]);
+    for (path, body, alternative) in [
+        ("", json!(["BLPOP", "q", 3]), "LPOP"),
+        ("", json!(["XREAD", "BLOCK", 0, "STREAMS", "s", "$"]), "Redis port"),
+        ("", json!(["WATCH", "k"]), "/v1/txn"),
+        ("", json!(["MULTI"]), "/v1/redis/multi-exec"),
+        ("", json!(["SELECT", 1]), "/v1/redis/pipeline"),
+        ("", json!(["SUBSCRIBE", "c"]), "/v1/watch"),
+        ("/pipeline", json!([set, ["multi"], set]), "/v1/redis/multi-exec"),
+        ("/pipeline", json!([["WATCH", "k"], set]), "/v1/txn"),
+        ("/pipeline", json!([set, ["BRPOP", "q", 0]]), "Redis port"),
+        ("/multi-exec", json!([set, ["EXEC"], set]), "/v1/redis/pipeline"),
+    ] {
+        let refusal = client.post(&format!("/v1/redis{path}"), &body.to_string()).await.json(400);
+        assert!(refusal["error"].as_str().unwrap().contains(alternative), "{body}: {refusal}");
+        client.get("/v1/kv/default/k").await.problem(404, "miss");
+    }
+    let closed = json!([["WATCH", "k"], ["MULTI"], set, ["BLPOP", "q", 3], ["EXEC"]]).to_string();
+    assert_eq!(
+        client.post("/v1/redis/pipeline", &closed).await.json(200)[4],
+        json!({"result": ["OK", null]})
+    );
     cluster.stop().await;
 }

@@ -17,7 +17,7 @@ async fn omitted_and_null_ttl_never_expire() {
         let read = client.get(PATH).await;
         assert_eq!(read.json(200)["expires_in_ms"], Value::Null);
         assert_eq!(read.header("cache-status"), "quorate; hit");
-        assert!(client.get(RAW).await.headers.get("cache-control").is_none());
+        assert_eq!(client.get(RAW).await.header("cache-status"), "quorate; hit");
     }
 }
 

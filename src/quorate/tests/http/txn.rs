@@ -144,7 +144,7 @@ async fn fence_guards_both_branches() {
         let body = json!({"compare": [comparison], "then": set(true), "else": set(false)});
         assert_eq!(run(client, body.clone()).await.json(200)["succeeded"], expected, "{body}");
         client.delete("/v1/kv/default/b").await.json(200);
-        run_fenced(client, "job=999999", &body).await.not_applied(412, "version-mismatch");
+        run_fenced(client, "job=999999", &body).await.not_applied(412, "stale-fence");
         assert_eq!(statuses(&run_fenced(client, &fence, &body).await.json(200)), [201], "{body}");
         assert_eq!(client.get("/v1/kv/default/b").await.json(200)["value"], expected, "{body}");
         let only_compare = json!({"compare": body["compare"]});

@@ -1,6 +1,10 @@
 //! Hand-written JSON schemas that cannot be derived from a type: entries, whose keys and values have two
 //! encodings, and writes, whose fields depend on `op`.
+//!
+//! Client generators turn `anyOf` into a union without the fields beside it, so an object states its
+//! constraints with `not` and `dependentRequired`, which they ignore.
 
+mod others;
 mod requests;
 mod responses;
 
@@ -25,7 +29,7 @@ pub(super) fn reference(name: &str) -> Value {
 
 /// Returns the hand-written schemas with their names.
 pub(super) fn hand_written() -> impl Iterator<Item = (&'static str, Value)> {
-    responses::all().into_iter().chain(requests::all())
+    responses::all().into_iter().chain(requests::all()).chain(others::all())
 }
 
 /// Returns the schema of an object with `properties` and exactly one field of each of `pairs`.
@@ -58,7 +62,7 @@ fn array(items: Value) -> Value {
     json!({ "type": "array", "items": items, "maxItems": BATCH_OPERATIONS_MAX })
 }
 
-pub(super) fn base64(text: &str) -> Value {
+fn base64(text: &str) -> Value {
     json!({ "type": "string", "contentEncoding": "base64", "pattern": BASE64, "description": text })
 }
 

@@ -8,23 +8,33 @@ use super::{
 };
 
 /// Returns the JSON schemas of request bodies, with their names.
-pub(super) fn all() -> [(&'static str, Value); 7] {
+pub(super) fn all() -> Vec<(&'static str, Value)> {
     let keep_ttl = json!({ "keep_ttl": { "type": "boolean", "description": "Keep the key's current TTL. Cannot be combined with ttl_ms" } });
     let mut set = closed(&[], fields(&[content(), ttl_field(), keep_ttl, tags()]), &[ONE_VALUE]);
     set["not"] = json!({ "required": ["ttl_ms", "keep_ttl"] });
     set["dependentSchemas"] = typed_value();
-    [
-        ("SetBody", json!({ "oneOf": [set, absent()] })),
-        ("PatchBody", json!({ "oneOf": edits().map(|edit| edit.as_body()) })),
-        ("KeyOperation", key_operation()),
+    let mut all = vec![
         (
             "BatchBody",
             closed(&["operations"], json!({ "operations": array(reference("KeyOperation")) }), &[]),
         ),
+        ("Comparison", comparison()),
         ("TxnBody", txn()),
         ("InvalidateBody", invalidation()),
         ("MirroredKeys", closed(&["keys"], json!({ "keys": array(mirrored_key()) }), &[])),
-    ]
+    ];
+    let patches = ["IncrBody", "AppendBody", "TouchBody", "PersistBody"].into_iter();
+    for (name, variants) in [
+        ("SetBody", vec![("ValueBody", set), ("AbsentBody", absent())]),
+        ("PatchBody", patches.zip(edits().map(|edit| edit.as_body())).collect()),
+        ("KeyOperation", key_operations()),
+    ] {
+        // Generated clients take the names of their types from those of the variants.
+        let references: Vec<_> = variants.iter().map(|(name, _)| reference(name)).collect();
+        all.push((name, json!({ "oneOf": references })));
+        all.extend(variants);
+    }
+    all
 }
 
 /// A key whose state is requested, and its deletion if the mirror has seen one.
@@ -107,7 +117,7 @@ fn edits() -> [Edit; 4] {
     ]
 }
 
-fn key_operation() -> Value {
+fn key_operations() -> Vec<(&'static str, Value)> {
     let version = json!({ "if_version": count("The version the key must have") });
     let absent = json!({ "if_absent": { "type": "boolean", "description": "Create only. Cannot be combined with if_version" } });
     let set = fields(&[content(), ttl_field(), tags(), version.clone(), absent]);
@@ -119,28 +129,42 @@ fn key_operation() -> Value {
         let own = fields(&[edit.own.clone(), version.clone()]);
         all.push(Edit { own, ..edit }.as_batch_operation());
     }
-    json!({ "description": "One operation on one key.", "oneOf": all })
+    let names = [
+        "GetOperation",
+        "SetOperation",
+        "IncrOperation",
+        "AppendOperation",
+        "TouchOperation",
+        "PersistOperation",
+        "DeleteOperation",
+    ];
+    names.into_iter().zip(all).collect()
 }
 
 fn invalidation() -> Value {
     let prefix = json!({ "type": "string", "description": "The key prefix. An empty prefix matches the whole namespace" });
     let mut body = closed(&[], fields(&[namespace(), tags(), json!({ "prefix": prefix })]), &[]);
-    let tagged = json!({ "required": ["tags"], "properties": { "tags": { "minItems": 1 } } });
-    body["anyOf"] = json!([tagged, { "required": ["prefix"] }]);
+    body["not"] = json!({ "properties": { "tags": { "maxItems": 0 } }, "not": { "required": ["prefix"] } });
     body
 }
 
-fn txn() -> Value {
+fn comparison() -> Value {
     let compared = json!({
         "version": count("The version the key must have"),
         "present": { "type": "boolean", "description": "Whether the key must exist" },
     });
-    let comparison = closed(&[], fields(&[namespace(), name(), compared]), &[ONE_KEY, ONE_COMPARISON]);
+    closed(&[], fields(&[namespace(), name(), compared]), &[ONE_KEY, ONE_COMPARISON])
+}
+
+fn txn() -> Value {
     let operations = array(reference("KeyOperation"));
-    let mut txn =
-        closed(&[], json!({ "compare": array(comparison), "then": operations, "else": operations }), &[]);
+    let mut txn = closed(
+        &[],
+        json!({ "compare": array(reference("Comparison")), "then": operations, "else": operations }),
+        &[],
+    );
     // At least one list must name a key, because the keys determine the group.
-    let named = |list: &str| json!({ "required": [list], "properties": { list: { "minItems": 1 } } });
-    txn["anyOf"] = ["compare", "then", "else"].map(named).into_iter().collect();
+    let empty = json!({ "maxItems": 0 });
+    txn["not"] = json!({ "properties": { "compare": empty, "then": empty, "else": empty } });
     txn
 }

@@ -7,14 +7,16 @@ use super::{
 };
 
 /// Returns the JSON schemas of response bodies, with their names.
-pub(super) fn all() -> [(&'static str, Value); 7] {
+pub(super) fn all() -> [(&'static str, Value); 9] {
     [
         ("Entry", entry()),
         ("Row", row()),
         ("Page", page()),
         ("Written", written()),
         ("Deleted", deleted()),
-        ("Result", result()),
+        ("Success", success()),
+        ("Result", json!({ "anyOf": [reference("Success"), reference("Problem")] })),
+        ("BatchResults", object(&["results"], json!({ "results": array(reference("Result")) }), &[])),
         ("TxnResults", txn_results()),
     ]
 }
@@ -38,11 +40,9 @@ fn entry() -> Value {
 }
 
 fn row() -> Value {
-    let with_entry = object(&DETAILS, fields(&[content(), details()]), &[ONE_VALUE]);
-    let bare = json!({ "not": { "required": ["version"] } });
-    let mut row = object(&[], name(), &[ONE_KEY]);
+    let mut row = object(&[], fields(&[name(), content(), details()]), &[ONE_KEY]);
     row["description"] = "A key, with its entry unless `values=false`".into();
-    row["anyOf"] = json!([with_entry, bare]);
+    row["dependentRequired"] = json!({ "version": DETAILS });
     row
 }
 
@@ -69,25 +69,23 @@ fn deleted() -> Value {
     object(&["deleted", "version"], json!({ "deleted": found, "version": count("The group's version") }), &[])
 }
 
-/// The result of one operation of a batch or transaction: its usual response body plus a status, or a
-/// problem.
-fn result() -> Value {
-    let meta = object(
-        &["status", "group", "time_ms", "consistency"],
-        json!({
+/// The result of a successful operation of a batch or transaction: its usual response body, and a status.
+fn success() -> Value {
+    let meta = json!({
             "status": { "type": "integer", "enum": [200, 201] },
             "group": count("The group that owns the key"),
             "time_ms": count("Group time of the result, in milliseconds"),
-            "consistency": { "enum": ["linearizable", "lease", "local"] },
+            "consistency": { "type": "string", "enum": ["linearizable", "lease", "local"] },
             "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
             "size": count("In a preview: the bytes of a string, or the elements of a collection"),
             "preview_b64": super::base64("In a preview: the first bytes of a string"),
-        }),
+    });
+    let [entry, written, deleted] = [entry(), written(), deleted()].map(|body| body["properties"].clone());
+    object(
+        &["status", "group", "time_ms", "consistency", "version"],
+        fields(&[deleted, written, entry, meta]),
         &[],
-    );
-    let bodies = ["Entry", "Written", "Deleted"].map(reference);
-    let done = json!({ "allOf": [meta, { "anyOf": bodies }] });
-    json!({ "anyOf": [done, reference("Problem")] })
+    )
 }
 
 fn txn_results() -> Value {

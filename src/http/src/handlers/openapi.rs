@@ -1,0 +1,26 @@
+//! `GET /v1/openapi.json`: the OpenAPI document, which a test generates from the routes.
+
+use axum::http::header;
+use axum::response::IntoResponse;
+use axum::routing::get;
+
+use crate::route::RouteAccess::Open;
+use crate::route::{JSON, Route};
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/v1/openapi.json", Open, show)
+            .while_starting(get(show))
+            .named("openapi", "This OpenAPI document")
+            .json_response(200, "OpenAPI 3.1", &[], "OpenApiDocument"),
+    ]
+}
+
+/// Returns the OpenAPI document as JSON.
+pub fn openapi() -> &'static str {
+    include_str!("../../../../docs/openapi.json")
+}
+
+async fn show() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, JSON)], openapi())
+}

@@ -1,0 +1,108 @@
+//! Renders a route as an OpenAPI operation.
+
+use std::collections::BTreeMap;
+
+use quorate_common::error::ErrorKind;
+use serde_json::{Map, Value, json};
+
+use super::document::Document;
+use crate::problem::describe;
+use crate::route::headers::{CURRENT_ETAG, FILL, HeaderSpec, RETRY_AFTER};
+use crate::route::parameters::{KEY, PATH_PARAMETERS, REQUEST_ID};
+use crate::route::{Route, RouteAccess};
+
+const PROBLEM_JSON: &str = "application/problem+json";
+/// Errors that the authentication and CSRF checks can return before the handler runs.
+const AUTH_ERRORS: &[ErrorKind] =
+    &[ErrorKind::Unauthenticated, ErrorKind::Forbidden, ErrorKind::Misdirected, ErrorKind::RateLimited];
+
+/// Adds the operations of a route to the document.
+pub(super) fn add(document: &mut Document, route: &Route) {
+    let method = route.method.as_str().to_lowercase();
+    for (method, name) in [(method.as_str(), route.description.name), ("head", route.description.head)] {
+        let Some((id, summary)) = name else { continue };
+        let mut operation = json!({
+            "tags": [route.description.tag], "operationId": id, "summary": summary,
+            "parameters": parameters(document, route), "responses": responses(document, route, method != "head"),
+        });
+        if let Some(details) = route.description.details {
+            operation["description"] = details.into();
+        }
+        if let Some((media_type, schema)) = route.description.body {
+            let mut content = json!({ "schema": document.schema(schema) });
+            if let Some(example) = route.description.example {
+                content["example"] = serde_json::from_str(example).unwrap();
+            }
+            operation["requestBody"] =
+                json!({ "required": route.description.requires_body, "content": { media_type: content } });
+        }
+        document.paths.entry(route.path.replace("{*", "{")).or_default().insert(method.to_owned(), operation);
+    }
+}
+
+fn parameters(document: &mut Document, route: &Route) -> Value {
+    let of_path = route.path.split('{').skip(1).map(|part| {
+        let name = part.trim_start_matches('*').split('}').next().unwrap();
+        let known = PATH_PARAMETERS.iter().find(|parameter| parameter.name == name);
+        known.unwrap_or_else(|| panic!("{route:?}: {name} is not described"))
+    });
+    let others = route.parameters.iter().copied().filter(|parameter| parameter.name != KEY.name);
+    of_path.chain(others).chain([&REQUEST_ID]).map(|parameter| document.parameter(parameter)).collect()
+}
+
+fn responses(document: &mut Document, route: &Route, has_content: bool) -> Map<String, Value> {
+    let mut responses = Map::new();
+    for spec in &route.description.responses {
+        let mut response = json!({ "description": spec.text, "headers": document.headers(spec.headers) });
+        for &(media_type, schema) in spec.content.iter().filter(|_| has_content) {
+            response["content"][media_type] = json!({ "schema": document.schema(schema) });
+        }
+        for &(to, parameters) in route.description.links.iter().filter(|_| matches!(spec.status, 200..=202)) {
+            let parameters: Value = serde_json::from_str(parameters).unwrap();
+            response["links"][to] = json!({ "operationId": to, "parameters": parameters });
+        }
+        responses.insert(spec.status.to_string(), response);
+    }
+    for (status, kinds) in errors_by_status(route) {
+        if let Some(response) = responses.get_mut(&status.to_string()) {
+            response["content"][PROBLEM_JSON] = document.problem(status, &kinds);
+            continue;
+        }
+        let titles: Vec<_> = kinds.iter().map(|kind| describe(*kind).2).collect();
+        let mut response =
+            json!({ "description": titles.join("; "), "headers": document.headers(error_headers(status)) });
+        if has_content {
+            response["content"][PROBLEM_JSON] = document.problem(status, &kinds);
+            let names: Vec<_> = kinds.iter().map(|kind| describe(*kind).1).collect();
+            response = document.component("responses", &format!("{status}-{}", names.join(".")), response);
+        }
+        responses.insert(status.to_string(), response);
+    }
+    // The HTTP parser sends these before routing, so they have neither a body nor a request id.
+    responses.insert("414".into(), json!({ "description": "The URL is too long" }));
+    responses.insert("431".into(), json!({ "description": "The URL and the headers are too large" }));
+    responses
+}
+
+fn errors_by_status(route: &Route) -> BTreeMap<u16, Vec<ErrorKind>> {
+    let mut kinds = route.description.errors.clone();
+    if route.access != RouteAccess::Open {
+        kinds.extend(AUTH_ERRORS);
+    }
+    kinds.sort_by_key(|kind| describe(*kind).1);
+    kinds.dedup();
+    let mut by_status = BTreeMap::<u16, Vec<ErrorKind>>::new();
+    for kind in kinds {
+        by_status.entry(describe(kind).0.as_u16()).or_default().push(kind);
+    }
+    by_status
+}
+
+fn error_headers(status: u16) -> &'static [&'static HeaderSpec] {
+    match status {
+        404 => &[&FILL],
+        412 => &[&CURRENT_ETAG],
+        429 | 503 => &[&RETRY_AFTER],
+        _ => &[],
+    }
+}

@@ -1,0 +1,137 @@
+//! Builds the routers from the declarations of the routes.
+//!
+//! One function takes each request through authorisation, the check of its inputs and its handler. As tower
+//! layers, each of these steps would cost more than reading a key.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, MethodRouter};
+use futures_util::future::BoxFuture;
+use hyper::body::Body as _;
+use parking_lot::Mutex;
+use quorate_auth::Caller;
+use quorate_cluster::Starting;
+use quorate_common::error::{Error, ErrorKind};
+use quorate_node::NameResolution;
+
+use crate::extract::Admitted;
+use crate::handlers::{health, routes};
+use crate::middleware::{auth, inputs};
+use crate::problem::{ApiError, ApiResult};
+use crate::route::{Route, RouteAccess};
+use crate::{AppState, key_path};
+
+/// Builds the router of a started node.
+///
+/// # Panics
+/// If two routes have the same method and path.
+pub(crate) fn router(app: AppState) -> Router {
+    let mut paths = BTreeMap::<&str, MethodRouter<AppState>>::new();
+    for route in routes() {
+        let method = MethodFilter::try_from(route.method.clone()).expect("routes use standard methods");
+        for pattern in route.patterns() {
+            let others = paths.remove(pattern).unwrap_or_default();
+            paths.insert(pattern, others.on(method, Endpoint { route, pattern }));
+        }
+    }
+    let mut router = Router::new();
+    for (pattern, methods) in paths {
+        router = router.route(pattern, methods);
+    }
+    router.fallback(unknown_path).method_not_allowed_fallback(unknown_method).with_state(app)
+}
+
+/// Builds the router of a node that is starting.
+pub(crate) fn startup_router(starting: Starting) -> Router {
+    let mut router = Router::new();
+    for route in routes() {
+        if let Some(handler) = &route.startup_handler {
+            router = router.route(route.path, handler.clone());
+        }
+    }
+    router.fallback(health::starting).with_state(starting)
+}
+
+/// A route at one of its patterns.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    route: &'static Route,
+    pattern: &'static str,
+}
+
+impl Handler<(), AppState> for Endpoint {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, app: AppState) -> Self::Future {
+        Box::pin(async move {
+            let (mut parts, body) = request.into_parts();
+            let caller = match auth::admit(&app.node, &parts, self.route.access) {
+                Ok(caller) => caller,
+                Err(refusal) => return *refusal,
+            };
+            let mut response = self.serve(&app, &mut parts, body, caller).await.into_response();
+            auth::count(&app.node, &response);
+            if self.pattern != self.route.path {
+                key_path::vary_by_key(&mut response);
+            }
+            response
+        })
+    }
+}
+
+impl Endpoint {
+    async fn serve(self, app: &AppState, parts: &mut Parts, body: Body, caller: Option<Caller>) -> ApiResult {
+        let Self { route, pattern } = self;
+        let query = inputs::check(route, parts)?;
+        let deadline = query.deadline(app.node.request_timeout())?;
+        let body = if body.is_end_stream() {
+            None
+        } else if route.has_body {
+            Some(Arc::new(Mutex::new(body)))
+        } else {
+            // Boxing keeps the timer out of the future of every request.
+            Box::pin(inputs::check_empty(route, body, deadline)).await?;
+            None
+        };
+        parts.extensions.insert(Admitted { pattern, caller, query, deadline, body });
+        if !route.resolves_names {
+            return Ok((route.handler)(parts, app).await);
+        }
+        let mut resolution = app.node.namespaces().resolution();
+        loop {
+            let response = resolution.attempt(pin!((route.handler)(parts, app))).await;
+            let error = response.extensions().get().filter(|error| NameResolution::may_cause(error));
+            let Some(error) = error.cloned() else { return Ok(response) };
+            if !Box::pin(resolution.should_retry(&error, deadline)).await? {
+                return Ok(response);
+            }
+        }
+    }
+}
+
+async fn unknown_path(State(app): State<AppState>, parts: Parts) -> Response {
+    refuse(&app, &parts, Error::not_applied(ErrorKind::NotFound, "unknown path"))
+}
+
+async fn unknown_method(State(app): State<AppState>, parts: Parts) -> Response {
+    let detail = "method not allowed for this path; see the Allow header";
+    refuse(&app, &parts, Error::not_applied(ErrorKind::MethodNotAllowed, detail))
+}
+
+/// Responds to a request that matches no route. Only an administrator learns that it does not exist.
+fn refuse(app: &AppState, parts: &Parts, error: Error) -> Response {
+    if let Err(refusal) = auth::admit(&app.node, parts, RouteAccess::Admin) {
+        return *refusal;
+    }
+    let response = ApiError(key_path::explain_namespaces(error, parts.uri.path())).into_response();
+    auth::count(&app.node, &response);
+    response
+}
