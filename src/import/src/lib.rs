@@ -197,6 +197,7 @@ impl Importer<'_> {
             return Ok(());
         }
         backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
+        backup::raise_versions(session, &names).await?;
         backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
         let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
         if args.hot_first {

@@ -128,3 +128,36 @@ async fn exact_restore_that_would_evict_is_refused_beforehand() {
     text(&cluster, &restore, b"");
     assert_eq!(redis.call("dbsize").await, ":40");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_etag_of_the_old_cluster_matches_after_a_restore_into_a_new_one() {
+    let old = Cluster::single_with(|config| config.groups = 3).await;
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let location = dir.path().to_str().unwrap();
+    // These keys are in different groups, and the backup has only the first.
+    let paths = ["a", "b", "c"].map(|key| format!("/v1/kv/default/{key}"));
+    old.client(0).put(&paths[0], r#"{"value":"saved"}"#).await.json(201);
+    text(&old, &["backup", "create", location], b"");
+    let mut newest = 0;
+    for path in paths.iter().cycle().take(9) {
+        let written = old.client(0).put(path, r#"{"value":"later"}"#).await;
+        newest = newest.max(written.json(written.status)["version"].as_u64().unwrap());
+    }
+    let fence = async |cluster: &Cluster| {
+        let lock = cluster.client(0).put("/v1/locks/default/job", r#"{"owner":"a","ttl_ms":60000}"#).await;
+        lock.json(200)["fence"].as_u64().unwrap()
+    };
+    let old_fence = fence(&old).await;
+
+    let new = Cluster::single_with(|config| config.groups = 3).await;
+    text(&new, &["backup", "restore", location], b"");
+    for path in &paths[1..] {
+        new.client(0).put(path, r#"{"value":"new"}"#).await.json(201);
+    }
+    for path in &paths {
+        let version = new.client(0).get(path).await.json(200)["version"].as_u64().unwrap();
+        assert!((newest + 1..1 << 53).contains(&version), "{path} has the version {version}");
+    }
+    assert_eq!(Redis::connect(new.servers[0].resp).await.call("dbsize").await, ":3");
+    assert!(fence(&new).await > old_fence);
+}

@@ -423,6 +423,7 @@ async fn restore(
     let mut sender = KeySender::new(&session, replaces, options.rate);
     let result = async {
         create_namespaces(&session, &mut sender, &head, only).await?;
+        raise_versions(&session, &names).await?;
         // Deleting first frees the memory that the restored keys may need.
         if options.exact {
             comparison.delete_extra(&mut sender).await?;
@@ -603,6 +604,18 @@ pub(crate) async fn create_namespaces(
         ));
     }
     Ok(())
+}
+
+/// Makes sure that no ETag of the backup's cluster matches a value in this one.
+pub(crate) async fn raise_versions(
+    session: &ApiSession,
+    names: &BTreeMap<NamespaceId, String>,
+) -> Result<(), Failure> {
+    // All namespaces share the versions, so one that the user may write is enough.
+    let namespace = names.values().next().map_or(NAMESPACE_DEFAULT, String::as_str);
+    let path = format!("/v1/import/{}/versions", encode(namespace.as_bytes()));
+    let request = ApiRequest::new(Method::POST, path).idempotent();
+    session.client.inner().call(&request).await.map(drop).map_err(write_failed)
 }
 
 fn storage_failure(failure: BackupStorageError) -> Failure {
