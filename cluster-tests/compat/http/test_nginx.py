@@ -1,0 +1,149 @@
+"""The HTTP API behind a real nginx, with the book's configuration and with a bare one."""
+
+import contextlib
+import http.client
+import json
+import re
+import ssl
+import time
+from pathlib import Path
+from urllib.parse import urljoin, urlsplit
+
+import pytest
+
+from support import HOST, ROOT
+from support.cluster import Cluster
+from support.prerequisites import require
+from support.processes import free_port, is_listening, run
+
+NAME = "cache.example.com"
+OPTIONS = {"groups": 1, "flags": ["--allowed-hosts", NAME]}
+pytestmark = pytest.mark.cluster(**OPTIONS)
+
+# The heartbeat of a watch is slower than this, and far too small to fill nginx's buffer.
+EVENT_SECONDS_MAX = 8
+
+
+class Nginx:
+    """With `cache`, it stores every response that does not forbid it."""
+
+    def __init__(self, testbed, cluster, configuration, cache=False):
+        require("nginx", "openssl")
+        self.port = free_port()
+        self.is_bare = configuration == "bare"
+        self.prefix = "" if self.is_bare else "/quorate"
+        directory = testbed.directory / f"nginx-{self.port}"
+        directory.mkdir()
+        if self.is_bare:
+            text = f"server {{ listen {HOST}:{self.port}; location / {{ proxy_pass {cluster.node(1).url}; }} }}"
+        else:
+            text = self.from_book(cluster, directory)
+        for name in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"):
+            text += f"{name}_temp_path {directory}/{name};"
+        if cache:
+            text += f"proxy_cache_path {directory}/cache keys_zone=all:1m; proxy_cache all; proxy_cache_valid any 1h;"
+        main = f"daemon off; master_process off; pid {directory}/pid; error_log stderr; events {{}}"
+        (directory / "nginx.conf").write_text(f"{main} http {{ access_log off; {text} }}")
+        process = testbed.start(directory.name, "nginx", "-e", "stderr", "-c", directory / "nginx.conf")
+        process.wait_until("listens", lambda: is_listening(self.port))
+
+    def from_book(self, cluster, directory):
+        text = re.search(r"```nginx\n(.*?)```", (ROOT / "docs/operations/proxies.md").read_text(), re.S)[1]
+        for node in cluster.nodes:
+            text = text.replace(f"10.0.0.{node.id}:7070", node.endpoint)
+        command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={NAME} -addext subjectAltName=IP:{HOST}"
+        run(*command.split(), "-keyout", "key.pem", "-out", "cert.pem", cwd=directory)
+        self.tls = ssl.create_default_context(cafile=directory / "cert.pem")
+        return text.replace("listen 443", f"listen {HOST}:{self.port}").replace("/etc/nginx/tls", str(directory))
+
+    @contextlib.contextmanager
+    def open(self, method, path, body=None, headers=(), timeout=60):
+        if self.is_bare:
+            connection = http.client.HTTPConnection(HOST, self.port, timeout=timeout)
+        else:
+            connection = http.client.HTTPSConnection(HOST, self.port, timeout=timeout, context=self.tls)
+        with contextlib.closing(connection):
+            connection.request(method, self.prefix + path, body, {"Host": f"{NAME}:{self.port}", **dict(headers)})
+            yield connection.getresponse()
+
+    def request(self, *arguments, **options):
+        with self.open(*arguments, **options) as response:
+            response.body = response.read()
+        return response
+
+
+@pytest.mark.parametrize("configuration", ["book", "bare"])
+def test_cache_serves_no_deleted_value(testbed, cluster, configuration):
+    nginx = Nginx(testbed, cluster, configuration, cache=True)
+    assert nginx.request("PUT", "/v1/raw/default/s?ttl=1h", "secret").status == 201
+    paths = ["/v1/raw/default/s", "/v1/kv/default/s"]
+    for path in paths:
+        assert b"secret" in nginx.request("GET", path).body
+    assert nginx.request("DELETE", paths[0]).status == 200
+    assert [nginx.request("GET", path).status for path in paths] == [404, 404]
+
+
+@pytest.mark.parametrize("configuration", ["book", "bare"])
+def test_conditions_and_unusual_keys_pass_through(testbed, cluster, configuration):
+    nginx = Nginx(testbed, cluster, configuration)
+    path = f"/v1/kv/default/{configuration}//a%2F./%25"
+    written = nginx.request("PUT", path, '{"value":1}')
+    assert json.loads(written.body)["key"] == f"{configuration}//a/./%"
+    tag = written.getheader("ETag")
+    assert nginx.request("GET", path, headers={"If-None-Match": tag}).status == 304
+    swaps = [nginx.request("PUT", path, '{"value":2}', headers={"If-Match": tag}).status for _ in range(2)]
+    assert swaps == [200, 412]
+
+
+@pytest.mark.parametrize("configuration", ["book", "bare"])
+def test_watch_events_are_not_buffered(testbed, cluster, configuration):
+    nginx = Nginx(testbed, cluster, configuration)
+    with nginx.open("GET", "/v1/watch/default?prefix=watched", timeout=EVENT_SECONDS_MAX) as stream:
+        assert stream.status == 200
+        cluster.node(2).api("PUT", "/v1/kv/default/watched", {"value": 1})
+        assert b"event: put\n" in iter(stream.readline, b"")
+
+
+def test_console_works_under_a_path_prefix(testbed, cluster):
+    nginx = Nginx(testbed, cluster, "book")
+
+    def resolve(base, link):
+        path = urlsplit(urljoin(f"https://{NAME}{nginx.prefix}{base}", link)).path
+        assert path.startswith(f"{nginx.prefix}/"), f"{base} links to {link}"
+        return path.removeprefix(nginx.prefix)
+
+    for path in ("/", "/console/"):
+        assert resolve(path, nginx.request("GET", path).getheader("Location")) == "/console"
+    links = re.findall(r'(?:href|src)="([^#"][^"]*)"', nginx.request("GET", "/console").body.decode())
+    assert "console/app.js" in links
+    for link in links:
+        assert nginx.request("GET", resolve("/console", link)).status == 200, link
+    for origin, status in [(f"https://{NAME}:{nginx.port}", 201), ("https://other.example.com", 403)]:
+        assert nginx.request("PUT", "/v1/raw/default/browser", "1", headers={"Origin": origin}).status == status
+    started = nginx.request("POST", "/v1/cluster/verify")
+    assert nginx.request("GET", resolve("/", started.getheader("Location"))).status == 200
+
+
+def test_nodes_keep_idle_connections_longer_than_nginx(testbed, cluster):
+    nginx = Nginx(testbed, cluster, "book")
+    ports = {f"{node.http:04X}" for node in cluster.nodes}
+
+    def established():
+        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        return {row[1] for row in rows if row[2].split(":")[1] in ports and row[3] == "01"}
+
+    others = established()
+    assert nginx.request("GET", "/readyz").status == 200
+    [connection] = established() - others
+    # The passing of time is the subject here: nginx keeps the connection for 60 s.
+    time.sleep(55)
+    assert connection in established()
+
+
+def test_dead_node_fails_no_read_and_is_then_avoided(testbed):
+    cluster = Cluster(testbed, **OPTIONS).start()
+    nginx = Nginx(testbed, cluster, "book")
+    assert nginx.request("PUT", "/v1/raw/default/k", "1").status == 201
+    cluster.node(3).kill()
+    assert [nginx.request("GET", "/v1/raw/default/k").body for _ in range(6)] == [b"1"] * 6
+    assert nginx.request("PUT", "/v1/raw/default/k", "2").status == 200
