@@ -37,7 +37,10 @@ async fn the_filter_is_changed_while_the_node_runs() {
         client.put("/v1/log", odd).await.not_applied(422, "invalid-value");
     }
     client.put("/v1/log", r#"{"level":"debug"}"#).await.not_applied(400, "bad-request");
-    client.put("/v1/log", &"x".repeat(1 << 20)).await.not_applied(413, "too-large");
+    client
+        .put("/v1/log", &"x".repeat(quorate_http::limits::BODY_BYTES_MAX + 1))
+        .await
+        .not_applied(413, "too-large");
 
     let (code, shown) = quorate(&process, &["log", "level", "warn", "--node", "1"]);
     assert_eq!((code, shown.as_str()), (Some(0), "warn   (before: debug,openraft=warn)"));

@@ -125,7 +125,7 @@ async fn fenced_write_is_atomic_with_the_lock_check() {
         let watched = acquired.unchanged(&lock);
         let late = vec![append(&log, acquired.fence)];
         let late = node.locks().write_atomically(watched, late, within(LONG)).await.unwrap_err();
-        assert_eq!(late.kind, ErrorKind::StaleFence);
+        assert_eq!(late.kind, ErrorKind::VersionMismatch);
     }
 }
 
