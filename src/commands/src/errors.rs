@@ -76,20 +76,24 @@ pub fn is_wrong_type(reply: &Value) -> bool {
 /// Returns the error that [`to_reply`] has turned into this text, as far as the text tells. Returns `None` if
 /// the command itself is at fault.
 pub fn from_reply(text: &str) -> Option<Error> {
-    const KINDS: [(&str, ErrorKind); 11] = [
-        (UNCONFIRMED, ErrorKind::Timeout),
-        ("UNKNOWN ", ErrorKind::Internal),
-        (NOT_SERVED, ErrorKind::NoLeader),
-        (NOT_EXECUTED, ErrorKind::Timeout),
-        ("LOADING Quorate ", ErrorKind::NotReady),
-        ("OOM command not allowed while the disk", ErrorKind::DiskFull),
-        ("OOM command not allowed", ErrorKind::QuotaExceeded),
-        ("BUSY ", ErrorKind::QueueFull),
-        ("THROTTLED ", ErrorKind::RateLimited),
-        ("MASTERDOWN ", ErrorKind::TooStale),
-        ("NOPERM ", ErrorKind::Forbidden),
+    // The beginning and the end of each text. A script can return any code after it has changed keys, so a
+    // code alone does not suffice for a kind that invites a retry.
+    const KINDS: [(&str, &str, ErrorKind); 12] = [
+        (UNCONFIRMED, "", ErrorKind::Timeout),
+        ("UNKNOWN ", "", ErrorKind::Internal),
+        (NOT_SERVED, "", ErrorKind::NoLeader),
+        (NOT_EXECUTED, "", ErrorKind::Timeout),
+        ("LOADING Quorate ", "", ErrorKind::NotReady),
+        ("OOM command not allowed while the disk", "", ErrorKind::DiskFull),
+        ("OOM command not allowed", "", ErrorKind::QuotaExceeded),
+        ("BUSY ", "; try again", ErrorKind::QueueFull),
+        ("THROTTLED the namespace's rate limit", "", ErrorKind::RateLimited),
+        ("THROTTLED ", " ms)", ErrorKind::RateLimited),
+        ("MASTERDOWN this replica ", "", ErrorKind::TooStale),
+        ("NOPERM ", "", ErrorKind::Forbidden),
     ];
-    let (_, kind) = KINDS.into_iter().find(|(prefix, _)| text.starts_with(prefix))?;
+    let (.., kind) =
+        KINDS.into_iter().find(|(start, end, _)| text.starts_with(start) && text.ends_with(end))?;
     Some(if text.starts_with("UNKNOWN ") {
         Error::unknown(kind, text)
     } else {
@@ -161,16 +165,22 @@ mod tests {
             TooStale,
             Forbidden,
         ] {
-            let error = from_reply(&text(&Error::not_applied(kind, "d"))).unwrap();
+            let error =
+                from_reply(&text(&Error::not_applied(kind, "this replica is busy (in 5 ms)"))).unwrap();
             assert_eq!((error.kind, error.outcome), (kind, Some(Outcome::NotApplied)));
             assert_eq!(
                 from_reply(&text(&Error::unknown(kind, "d"))).unwrap().outcome,
                 Some(Outcome::Unknown)
             );
         }
-        for own_fault in
-            ["ERR syntax error", "BUSYKEY Target key name already exists.", "TRYAGAIN from a script"]
-        {
+        for own_fault in [
+            "ERR syntax error",
+            "BUSYKEY Target key name already exists.",
+            "TRYAGAIN from a script",
+            "BUSY try later",
+            "THROTTLED user 5",
+            "MASTERDOWN x",
+        ] {
             assert_eq!(from_reply(own_fault), None);
         }
     }

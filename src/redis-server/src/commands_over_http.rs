@@ -85,9 +85,17 @@ fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
             continue;
         }
         let remedy = match spec.name {
-            "multi" | "exec" | "discard" | "watch" | "reset" if is_transaction => Some(
+            "quit" | "reset" => Some("needs a connection; end the request instead"),
+            // The replies are converted from RESP2.
+            "hello" if arguments.first().is_some_and(|version| version != "2") => {
+                Some("cannot change the protocol over HTTP; use the Redis port for RESP3")
+            }
+            "multi" | "exec" | "discard" | "watch" if is_transaction => Some(
                 "cannot be used in /v1/redis/multi-exec, which adds MULTI and EXEC itself; use /v1/redis/pipeline",
             ),
+            "client" if spec.call_has(arguments, Property::NoMulti) => {
+                Some("needs a connection for this subcommand; use the Redis port")
+            }
             _ if spec.call_has(arguments, Property::NoMulti) => {
                 Some("needs a connection; use the Redis port, or GET /v1/watch for changes of keys")
             }

@@ -99,12 +99,17 @@ async fn commands_that_need_a_connection_are_refused_with_an_alternative() {
         ("/pipeline", json!([set, ["multi"], set]), "/v1/redis/multi-exec"),
         ("/pipeline", json!([["WATCH", "k"], set]), "/v1/txn"),
         ("/pipeline", json!([set, ["BRPOP", "q", 0]]), "Redis port"),
+        ("/pipeline", json!([["HELLO", 3], set]), "Redis port"),
+        ("/pipeline", json!([set, ["MULTI"], ["RESET"], ["BLPOP", "q", 1], ["EXEC"]]), "end the request"),
+        ("/multi-exec", json!([set, ["QUIT"], set]), "end the request"),
         ("/multi-exec", json!([set, ["EXEC"], set]), "/v1/redis/pipeline"),
     ] {
         let refusal = client.post(&format!("/v1/redis{path}"), &body.to_string()).await.json(400);
         assert!(refusal["error"].as_str().unwrap().contains(alternative), "{body}: {refusal}");
         client.get("/v1/kv/default/k").await.problem(404, "miss");
     }
+    let script = json!(["EVAL", "return redis.error_reply('BUSY try later')", 0]).to_string();
+    assert_eq!(client.post("/v1/redis", &script).await.json(400), json!({"error": "BUSY try later"}));
     let closed = json!([["WATCH", "k"], ["MULTI"], set, ["BLPOP", "q", 3], ["EXEC"]]).to_string();
     assert_eq!(
         client.post("/v1/redis/pipeline", &closed).await.json(200)[4],
