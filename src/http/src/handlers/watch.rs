@@ -17,6 +17,7 @@ use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
+use quorate_node::metadata::META_GROUP;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_state::command::Invalidation;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
@@ -181,16 +182,18 @@ async fn watch(
     Ok((HEADERS, body).into_response())
 }
 
-/// Checks that this node still learns of changes. One group without a quorum does not end the watch of a
-/// namespace, because no other node may be able to do better, and the other groups' events still arrive.
+/// Checks that this node still learns of changes. Without a key, a watch needs every data group.
 fn check_node(node: &ClusterNode, key: Option<&Key>) -> Result<()> {
     if node.storage().is_draining() {
         return Err(Error::of_read(ErrorKind::NotReady, "the node is stopping; resume at another node"));
     }
     let router = &node.requests().router;
-    let group = key.and_then(|key| router.group_of(key.slot()).ok());
-    if node.is_unavailable() || group.is_some_and(|group| router.is_down(group)) {
-        let detail = "this node reaches no majority for the watched keys; resume at another node";
+    let groups = match key {
+        Some(key) => router.group_of(key.slot()).into_iter().collect(),
+        None => router.groups_without_quorum(),
+    };
+    if node.is_unavailable() || groups.into_iter().any(|group| group != META_GROUP && router.is_down(group)) {
+        let detail = "this node reaches no majority for some watched keys; resume at another node, or later";
         return Err(Error::of_read(ErrorKind::NoLeader, detail));
     }
     Ok(())

@@ -189,3 +189,21 @@ async fn watch_ends_with_a_reason_and_redis_commands_get_503_without_a_quorum() 
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for the request timeout"]
+async fn watch_of_a_namespace_ends_if_one_group_is_lost() {
+    let mut cluster = Cluster::of_with(3, |config| {
+        default_request_timeout(config);
+        (config.groups, config.replication_factor) = (3, 1);
+    })
+    .await;
+    let watcher = quorate_client::Client::connect([cluster.servers[0].http.to_string()]).unwrap();
+    let request = quorate_client::ApiRequest::new(axum::http::Method::GET, "/v1/watch/default?for=60s");
+    let stream = watcher.open(&request).await.unwrap();
+    cluster.servers.pop().unwrap().kill();
+    let events = http_body_util::BodyExt::collect(stream).await.unwrap().to_bytes();
+    let events = String::from_utf8_lossy(&events);
+    assert!(events.contains("event: end\ndata: {\"type\":\"/problems/no-leader\""), "{events}");
+    cluster.stop().await;
+}
