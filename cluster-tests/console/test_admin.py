@@ -77,9 +77,9 @@ def test_backup_schedule(console):
 def report_backups(page, state, detail):
     """Replaces the state of the backups in the responses that the page receives."""
     page.run(f"""window.realFetch ??= fetch;
-      window.fetch = async (path, options) => {{
-        const response = await realFetch(path, options);
-        if (!path.startsWith('/v1/cluster?') || !response.ok) return response;
+      window.fetch = async (url, options) => {{
+        const response = await realFetch(url, options);
+        if (url.pathname !== '/v1/cluster' || !response.ok) return response;
         return Response.json({{ ...await response.json(), backups: {{ state: {state!r}, detail: {detail!r} }} }});
       }}; 0""")
 

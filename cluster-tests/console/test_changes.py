@@ -108,7 +108,7 @@ def test_errors_are_shown(console):
     user.wait_for_text("is removed from")
     user.wait_for_text("Its ID cannot be reused")
     page.run(
-        "window.fetch = ((real) => (path, options) => real(path.replace('nodes/3', 'nodes/99'), options))(window.fetch)"
+        "window.fetch = ((real) => (url, options) => real(url.href.replace('nodes/3', 'nodes/99'), options))(window.fetch)"
     )
     user.click("Remove node 3")
     user.wait_for_text("No such node")
