@@ -16,6 +16,7 @@ REMOVALS = {
 @schemathesis.hook
 def before_call(context, case, kwargs):
     ensure_violation(case)
+    drop_empty_conditions(case)
     fix_dependent_parameters(case)
     protect_cluster(case)
     stringify_headers(case)
@@ -29,6 +30,14 @@ def ensure_violation(case):
     names_no_violation = (case.meta.phase.data.description or "").lower() == "positive test case"
     if case.meta.generation.mode.is_negative and names_no_violation and not isinstance(case.body, dict):
         case.body, case.media_type = {"count": "some"}, "application/json"
+
+
+def drop_empty_conditions(case):
+    """Schemathesis counts an empty header as valid, although it does not match the header's pattern."""
+    if case.headers and case.meta is not None and case.meta.generation.mode.is_positive:
+        for name in ("If-Match", "If-None-Match", "X-Quorate-Fence"):
+            if case.headers.get(name) == "":
+                del case.headers[name]
 
 
 def fix_dependent_parameters(case):
