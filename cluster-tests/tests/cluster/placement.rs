@@ -144,7 +144,7 @@ async fn cluster_that_grows_to_six_nodes_spreads_its_data_without_a_client_error
             };
             let slots = u32::from(SLOTS);
             let is_migrated = groups.iter().all(|group| group.slots >= slots / groups.len() as u32);
-            // If the last node starts late, there are five groups, and a node stores two or three of them.
+            // There are two groups, or five if the last node starts very late.
             let is_spread = (1..=6).all(|node| (slots / 3..slots * 2 / 3).contains(&stored(node)));
             (is_migrated && is_spread).then_some(())
         })

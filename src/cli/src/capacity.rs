@@ -172,7 +172,7 @@ mod tests {
         let three = plan(&args(6_000_000, 100));
         let six = plan(&PlanArgs { nodes: 6, ..args(6_000_000, 100) });
         let expiring = plan(&PlanArgs { ttl: true, ..args(6_000_000, 100) });
-        assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 6));
+        assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 2));
         assert_eq!(plan(&args(40_000_000, 100)).groups, 1);
         assert!(expiring.memory_bytes > three.memory_bytes && six.cores < three.cores);
     }

@@ -49,7 +49,7 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Let the cluster add groups automatically again when it has more nodes than replicas
+    /// Let the cluster add groups automatically again when its nodes need more for equal shares
     Auto,
     /// Add a voter to a group: the node joins as a learner, catches up, and is promoted. The group is then
     /// placed manually

@@ -245,6 +245,10 @@ pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Maximum time that a flapping node must be up before it gets replicas and leaderships.
 pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
 
+/// Nodes that join within this many ms of each other count as one step when groups are added. It must stay
+/// well below the 30 seconds after which `quorate rebalance` gives up for lack of progress.
+pub const JOIN_WINDOW_MS: u64 = 20_000;
+
 /// How long a node failure counts towards flap detection.
 pub const FLAP_WINDOW: Duration = Duration::from_secs(600);
 

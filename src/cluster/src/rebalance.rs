@@ -29,16 +29,20 @@ use crate::admin_requests::{AdminRequest, ChangeOrigin, GroupChange, NodeReport,
 use crate::changes::Changes;
 use crate::health::availability::Availability;
 use crate::health::status::RESUME_REMEDY;
-use crate::limits::{LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE};
+use crate::limits::{
+    JOIN_WINDOW_MS, LEADERS_PAUSE, REBALANCE_IDLE_INTERVAL, REBALANCE_INTERVAL, REBALANCE_PAUSE,
+};
 use crate::load_stats::GroupLoads;
 use crate::membership::{Membership, is_transient, unknown_node};
 use crate::migration::Migration;
 use crate::operations::Operations;
 use crate::placement::manual_changes::undoes_slot_move;
-use crate::placement::{MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime};
+use crate::placement::{
+    MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime, groups_for,
+};
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
-const MORE_NODES: &str = "the cluster has more nodes than replicas, so it gets one group for each node";
+const MORE_NODES: &str = "the cluster has grown, and needs more groups to give its nodes equal shares";
 const PAUSE_REMEDY: &str = r#"send {"paused":true} to PUT /v1/cluster/rebalance (`quorate rebalance pause`)"#;
 const CANCELLED_SLOTS: &str = "they stay until rebalancing is resumed, because a move was cancelled";
 
@@ -147,8 +151,8 @@ impl Rebalancer {
         }
     }
 
-    /// Removes a replaced node, or else adds groups, or else moves one replica, or else slots, or else some
-    /// leaders. Returns the delay before the next round.
+    /// Removes a replaced node, or else records growth or adds groups, or else moves one replica, or else
+    /// slots, or else some leaders. Returns the delay before the next round.
     async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
         if abandoned_group(metadata, &placement).is_some() {
             return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
@@ -157,11 +161,16 @@ impl Rebalancer {
             tracing::info!(node, "removing a node that has joined again under a new id");
             return self.membership.remove_node(node).await.map(|_| REBALANCE_INTERVAL);
         }
+        if let Some(nodes) = self.grown_nodes(metadata, &placement, self.steady_ms()) {
+            let size = |metadata: &mut ClusterMetadata| {
+                metadata.size_for(nodes, groups_for(nodes, metadata.replication_factor));
+            };
+            return self.metadata.modify(size).await.map(|()| REBALANCE_INTERVAL);
+        }
         // New groups go directly to the empty nodes, which copies less than moving the existing replicas
         // first.
-        if may_add_groups(metadata, wall_ms())
-            && let Some(total) = self.grown_groups(metadata, &placement)
-        {
+        let total = metadata.groups_wanted;
+        if may_add_groups(metadata, wall_ms()) && lacks_groups(metadata, &placement, total) {
             tracing::info!(total, reason = MORE_NODES, "add-groups");
             return self.migration.grow_to(total, MORE_NODES.to_owned()).await.map(|_| REBALANCE_INTERVAL);
         }
@@ -209,16 +218,24 @@ impl Rebalancer {
         self.migration.start_migration(operation, target).await
     }
 
-    /// Returns the number of groups to which the cluster should grow. Waits until all nodes that are up have
-    /// settled, so that nodes which join together cause one migration.
-    fn grown_groups(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<usize> {
+    /// Returns the number of nodes for which the cluster should now be sized, if it has grown. Waits until
+    /// all nodes that are up have settled, so that each of them is counted.
+    fn grown_nodes(
+        &self,
+        metadata: &ClusterMetadata,
+        placement: &Placement,
+        steady_ms: u64,
+    ) -> Option<usize> {
         if !metadata.adds_groups || !self.settling(metadata).is_empty() {
             return None;
         }
+        placement.grown_nodes(metadata.sized_for_nodes, steady_ms, self.storage.config().replace_after)
+    }
+
+    /// Returns the time since a node last came up or went down, or since this node has led the meta group.
+    fn steady_ms(&self) -> u64 {
         let now_ms = boot_ms();
-        let replace_after_ms = self.storage.config().replace_after;
-        let has_new_node = self.uptimes.lock().values().any(|uptime| uptime.is_new(now_ms, replace_after_ms));
-        placement.grown_groups(has_new_node)
+        self.uptimes.lock().values().map(|uptime| uptime.steady_ms(now_ms)).min().unwrap_or(0)
     }
 
     /// Returns the addition of groups, if it is planned or running.
@@ -227,8 +244,11 @@ impl Rebalancer {
         let group = if is_running {
             *metadata.groups.keys().next_back()?
         } else {
-            self.grown_groups(metadata, placement)?;
-            metadata.next_group_id()
+            // The plan includes growth that only waits for further nodes, so `quorate rebalance` awaits it.
+            let nodes = self.grown_nodes(metadata, placement, self.steady_ms().max(JOIN_WINDOW_MS));
+            let total =
+                nodes.map_or(metadata.groups_wanted, |nodes| groups_for(nodes, metadata.replication_factor));
+            lacks_groups(metadata, placement, total).then(|| metadata.next_group_id())?
         };
         Some(MoveView { kind: "add-groups".to_owned(), group, node: None, reason: MORE_NODES.to_owned() })
     }
@@ -484,7 +504,9 @@ impl Rebalancer {
                     metadata.rebalances = !paused;
                     metadata.slot_migration_paused = false;
                 }
-                metadata.adds_groups = settings.adds_groups.unwrap_or(metadata.adds_groups);
+                if let Some(adds_groups) = settings.adds_groups {
+                    metadata.set_adds_groups(adds_groups);
+                }
                 let now = RebalanceSettings {
                     paused: Some(!metadata.rebalances),
                     replication_factor: Some(metadata.replication_factor),
@@ -561,6 +583,11 @@ fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Ite
         let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();
         operation.error.as_ref().is_some_and(would_recur) && operation.reason.is_some() && is_recent
     })
+}
+
+/// Returns whether the cluster should get more groups, and is healthy enough for that.
+fn lacks_groups(metadata: &ClusterMetadata, placement: &Placement, total: usize) -> bool {
+    metadata.adds_groups && metadata.groups.len() < total && placement.is_healed()
 }
 
 fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {

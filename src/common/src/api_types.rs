@@ -28,6 +28,9 @@ pub struct ClusterView {
     pub replication_factor: usize,
     /// Whether automatic rebalancing is paused. The replicas of a dead node are then not replaced.
     pub rebalancing_paused: bool,
+    /// Whether groups are added as the cluster grows. False if an operator has chosen their number.
+    #[serde(default)]
+    pub adds_groups: bool,
     /// Every node.
     pub nodes: Vec<NodeView>,
     /// Every group, the meta group (0) first.
@@ -654,7 +657,7 @@ pub struct RebalanceSettings {
     /// The target number of voters of each data group, at most the number of nodes.
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub replication_factor: Option<usize>,
-    /// Whether groups are added automatically when there are more nodes than replicas.
+    /// Whether groups are added automatically as the cluster grows.
     pub adds_groups: Option<bool>,
 }
 

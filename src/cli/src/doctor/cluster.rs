@@ -287,15 +287,29 @@ fn placement(cluster: &ClusterView) -> Vec<Finding> {
     findings
 }
 
-/// Several groups may be intended, so this is only advice.
+/// Surplus groups only cost throughput, so this is only advice.
 fn surplus_groups(cluster: &ClusterView) -> Vec<Finding> {
-    let groups = cluster.groups.iter().filter(|group| group.id != 0).count();
-    if groups <= 1 || cluster.nodes.len() > cluster.replication_factor {
+    let groups: Vec<_> = cluster.groups.iter().map(|group| group.id).filter(|&id| id != 0).collect();
+    let count = groups.len();
+    let nodes = cluster.nodes.len();
+    let target = quorate_cluster::groups_for(nodes, cluster.replication_factor);
+    if !cluster.adds_groups || count <= target {
         return Vec::new();
     }
-    let advice = needing_quorum(cluster, "run: quorate group merge");
-    Check::new("groups")
-        .or_passed(format!("every node stores all {groups} groups; for faster multi-key writes, {advice}"))
+    let detail = if target == 1 {
+        let advice = needing_quorum(cluster, "run: quorate group merge");
+        format!("every node stores all {count} groups; for faster multi-key writes, {advice}")
+    } else {
+        let removals: Vec<_> =
+            groups[target..].iter().map(|id| format!("quorate group remove {id}")).collect();
+        let advice =
+            needing_quorum(cluster, &format!("run: {} && quorate group auto", removals.join(" && ")));
+        format!(
+            "{nodes} nodes need only {target} of the {count} groups; for more throughput, except with Redis \
+             Cluster clients, {advice}"
+        )
+    };
+    Check::new("groups").or_passed(detail)
 }
 
 fn consistency(cluster: &ClusterView, has_verified: bool) -> Vec<Finding> {

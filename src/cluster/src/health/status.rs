@@ -263,6 +263,7 @@ impl Status {
             epoch: metadata.epoch,
             replication_factor: metadata.replication_factor,
             rebalancing_paused: !metadata.rebalances,
+            adds_groups: metadata.adds_groups,
             nodes,
             transfers: groups.iter().flat_map(GroupView::transfers).collect(),
             groups: groups.into_iter().map(|view| view.summary).collect(),

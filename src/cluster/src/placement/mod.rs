@@ -16,8 +16,9 @@
 //! size, or for the leader of a group with average traffic. Nodes therefore have similar numbers of replicas
 //! and leaderships, unless some groups are much larger or busier.
 //!
-//! The number of groups follows the number of nodes ([`groups_for`]). It never decreases, so it cannot flap.
+//! The number of groups follows the number of nodes: see [`groups_for`].
 
+mod growth;
 pub(crate) mod manual_changes;
 mod meta_voters;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use crate::limits::{
     SETTLED_AFTER_MAX,
 };
 
+pub use self::growth::groups_for;
 pub(crate) use self::meta_voters::{MetaGroup, VoteChange};
 
 /// The weight of an empty group, which still costs a log and heartbeats. Moves that gain less are skipped,
@@ -134,28 +136,7 @@ impl MoveKind {
     }
 }
 
-/// Returns the number of data groups for a cluster. While every node stores every key, a second group adds no
-/// capacity, and multi-key writes would need a cross-group commit. Beyond that, one group for each node gives
-/// all nodes the same number of replicas and leaderships.
-pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
-    if nodes > replication_factor { nodes } else { 1 }
-}
-
 impl Placement {
-    /// Returns the number of groups to which the cluster should grow, or `None` if it has enough or must heal
-    /// first. With `has_new_node`, a single additional node does not count: it may be replacing one that is
-    /// about to leave.
-    pub(crate) fn grown_groups(&self, has_new_node: bool) -> Option<usize> {
-        let nodes = self.nodes.keys().filter(|&&node| self.is_stable(node)).count();
-        let may_be_replacement = has_new_node && nodes == self.groups.len().max(self.replication_factor) + 1;
-        let total = groups_for(nodes, self.replication_factor);
-        if total <= self.groups.len() || may_be_replacement {
-            return None;
-        }
-        let is_healthy = self.groups.values().all(|group| !group.is_stuck) && self.repair().is_none();
-        is_healthy.then_some(total)
-    }
-
     pub(crate) fn replica_move(&self) -> Option<Move> {
         self.repair().or_else(|| self.first(Self::use_another_zone)).or_else(|| self.even_out())
     }
@@ -514,8 +495,9 @@ impl Uptime {
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64
     }
 
-    pub(crate) fn is_new(&self, now_ms: u64, replace_after_ms: u64) -> bool {
-        self.is_up && now_ms.saturating_sub(self.since_ms) < replace_after_ms
+    /// Returns the time since the node came up or went down.
+    pub(crate) fn steady_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.since_ms)
     }
 
     pub(crate) fn is_lost(&self, now_ms: u64, replace_after_ms: u64) -> bool {

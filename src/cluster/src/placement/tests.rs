@@ -1,8 +1,13 @@
 //! Placement tests on small and random clusters.
 
 use proptest::prelude::*;
+use quorate_node::metadata::BootstrapPlan;
+use quorate_node::metadata::testing::bootstrap;
 
 use super::*;
+use crate::limits::JOIN_WINDOW_MS;
+
+const REPLACE_AFTER_MS: u64 = 300_000;
 
 fn zones_of(cluster: &Placement, nodes: impl Iterator<Item = NodeId>) -> usize {
     nodes.map(|node| &cluster.nodes[&node].zone).collect::<BTreeSet<_>>().len()
@@ -290,54 +295,143 @@ fn groups_follow_a_changed_replication_factor() {
     }
 }
 
-#[test]
-fn groups_are_added_only_when_nodes_outnumber_replicas() {
-    let grown = |nodes: usize, groups: usize| {
-        placement(&vec![""; nodes], &vec![&[1, 2, 3][..]; groups]).grown_groups(false)
-    };
-    assert_eq!([3, 4, 6].map(|nodes| grown(nodes, 1)), [None, Some(4), Some(6)]);
-    assert_eq!([2, 5].map(|groups| grown(6, groups)), [Some(6); 2], "an interrupted growth resumes");
-    assert_eq!([3, 5, 6].map(|nodes| grown(nodes, 6)), [None; 3], "groups are never removed");
+/// Returns a new cluster with the default number of groups.
+fn bootstrapped(zones: &[&str], replication_factor: usize) -> Placement {
+    let groups = groups_for(zones.len(), replication_factor) as u32;
+    let plan = BootstrapPlan { replication_factor, ..bootstrap(zones.len() as u64, groups) };
+    let voters = plan.placement();
+    let data: Vec<&[NodeId]> = (1..=groups).map(|group| voters[&group].as_slice()).collect();
+    Placement { replication_factor, ..placement(zones, &data) }
+}
+
+fn join(cluster: &mut Placement, node: NodeId, zone: &str) {
+    cluster.nodes.insert(node, PlacedNode { zone: zone.to_owned(), trust: NodeTrust::Stable });
+}
+
+/// Adds groups as the rebalancer does, until there are enough for all nodes.
+fn add_groups(cluster: &mut Placement) {
+    while cluster.groups.len() < groups_for(cluster.nodes.len(), cluster.replication_factor) {
+        let leader = cluster.node_for_new_group();
+        let group = PlacedGroup { voters: leader.into_iter().collect(), leader, ..PlacedGroup::default() };
+        let id = cluster.groups.len() as GroupId + 1;
+        cluster.groups.insert(id, group);
+        while let Some(next) = cluster.repair() {
+            cluster.apply_move(&next);
+        }
+    }
+}
+
+#[track_caller]
+fn assert_equal_shares(cluster: &Placement) {
+    let counts: BTreeSet<usize> = cluster.nodes.keys().map(|&node| replicas(cluster, node)).collect();
+    assert_eq!(counts.len(), 1, "{cluster:?}");
 }
 
 #[test]
-fn replacement_of_a_node_adds_no_groups() {
-    let mut cluster = placement(&[""; 4], &[&[1, 2, 3]]);
-    assert_eq!(cluster.grown_groups(true), None, "the old node has not been drained yet");
+fn cluster_has_no_more_groups_than_balance_needs() {
+    assert_eq!([1, 2, 3, 4, 5, 6, 7, 9, 12].map(|nodes| groups_for(nodes, 3)), [1, 1, 1, 4, 5, 2, 7, 3, 4]);
+    assert_eq!([4, 5, 6, 10].map(|nodes| groups_for(nodes, 5)), [1, 1, 6, 2]);
+    assert_eq!([groups_for(6, 4), groups_for(4, 1)], [3, 4]);
+}
+
+#[test]
+fn new_cluster_has_equal_shares_and_distinct_leaders() {
+    for factor in 1..=5 {
+        for nodes in 1..=15 {
+            let cluster = bootstrapped(&vec![""; nodes], factor);
+            assert_equal_shares(&cluster);
+            let leaders: BTreeSet<_> = cluster.groups.values().map(|group| group.leader).collect();
+            assert_eq!(leaders.len(), cluster.groups.len(), "{cluster:?}");
+            assert_eq!(cluster.plan(), Vec::new());
+        }
+    }
+}
+
+#[test]
+fn new_cluster_has_equal_shares_after_spreading_over_zones() {
+    for zones in ["a b c a b c", "a a b b c c", "a a a b b b c c c"] {
+        let mut cluster = bootstrapped(&zones.split(' ').collect::<Vec<_>>(), 3);
+        settle(&mut cluster);
+        assert_equal_shares(&cluster);
+        assert!(cluster.groups.values().all(|group| zones_of(&cluster, group.voters.iter().copied()) == 3));
+    }
+}
+
+#[test]
+fn nodes_that_join_together_are_one_step() {
+    let grown = |nodes: usize, steady_ms| {
+        placement(&vec![""; nodes], &[&[1, 2, 3]]).grown_nodes(3, steady_ms, REPLACE_AFTER_MS)
+    };
+    let after = |steady_ms| [3, 4, 5, 6].map(|nodes| grown(nodes, steady_ms));
+    assert_eq!(after(JOIN_WINDOW_MS - 1), [None, None, None, Some(6)]);
+    assert_eq!(after(JOIN_WINDOW_MS), [None, None, Some(5), Some(6)]);
+    assert_eq!(after(REPLACE_AFTER_MS), [None, Some(4), Some(5), Some(6)]);
+}
+
+#[test]
+fn going_from_six_to_seven_to_six_nodes_adds_no_groups() {
+    let mut cluster = bootstrapped(&[""; 6], 3);
+    join(&mut cluster, 7, "");
+    assert_eq!(cluster.grown_nodes(6, REPLACE_AFTER_MS - 1, REPLACE_AFTER_MS), None);
+    assert_eq!(cluster.grown_nodes(6, REPLACE_AFTER_MS, REPLACE_AFTER_MS), Some(7), "if no node leaves");
     for trust in [NodeTrust::Suspect, NodeTrust::Lost] {
         cluster.nodes.get_mut(&1).unwrap().trust = trust;
         settle(&mut cluster);
-        assert_eq!(cluster.grown_groups(false), None, "{trust:?}");
+        assert_eq!(cluster.grown_nodes(6, u64::MAX, REPLACE_AFTER_MS), None, "{trust:?}");
     }
-    assert_eq!(placement(&[""; 7], &[&[1, 2, 3][..]; 6]).grown_groups(true), None);
-    assert_eq!(placement(&[""; 5], &[&[1, 2, 3]]).grown_groups(true), Some(5), "two nodes are growth");
+    cluster.nodes.remove(&1);
+    assert_eq!(cluster.grown_nodes(6, u64::MAX, REPLACE_AFTER_MS), None);
+    assert_equal_shares(&cluster);
+}
+
+#[test]
+fn going_from_six_to_five_to_six_nodes_adds_no_groups() {
+    let mut cluster = bootstrapped(&[""; 6], 3);
+    cluster.nodes.remove(&1);
+    settle(&mut cluster);
+    assert_eq!(cluster.grown_nodes(6, u64::MAX, REPLACE_AFTER_MS), None);
+    join(&mut cluster, 7, "");
+    settle(&mut cluster);
+    assert_eq!(cluster.grown_nodes(6, u64::MAX, REPLACE_AFTER_MS), None);
+    assert_equal_shares(&cluster);
 }
 
 #[test]
 fn groups_are_healed_before_more_are_added() {
     let mut cluster = placement(&[""; 6], &[&[1, 2]]);
-    assert_eq!(cluster.grown_groups(false), None);
+    assert!(!cluster.is_healed());
     settle(&mut cluster);
-    assert_eq!(cluster.grown_groups(false), Some(6));
+    assert!(cluster.is_healed());
     cluster.groups.get_mut(&1).unwrap().is_stuck = true;
-    assert_eq!(cluster.grown_groups(false), None);
+    assert!(!cluster.is_healed());
 }
 
 #[test]
 fn grown_cluster_has_equal_numbers_of_replicas() {
-    for nodes in 4..=9 {
-        let mut cluster = placement(&vec![""; nodes], &[&[1, 2, 3]]);
-        for id in 2..=cluster.grown_groups(false).unwrap() as GroupId {
-            let leader = cluster.node_for_new_group();
-            let group =
-                PlacedGroup { voters: leader.into_iter().collect(), leader, ..PlacedGroup::default() };
-            cluster.groups.insert(id, group);
-            while let Some(next) = cluster.repair() {
-                cluster.apply_move(&next);
+    for factor in [3, 5] {
+        for nodes in factor..=12 {
+            let mut cluster = bootstrapped(&vec![""; factor], factor);
+            for node in factor + 1..=nodes {
+                join(&mut cluster, node as NodeId, "");
             }
+            add_groups(&mut cluster);
+            assert_eq!(cluster.replica_move(), None);
+            assert_equal_shares(&cluster);
         }
-        assert_eq!((cluster.grown_groups(false), cluster.replica_move()), (None, None));
-        assert!(cluster.nodes.keys().all(|&node| replicas(&cluster, node) == 3), "{cluster:?}");
+    }
+}
+
+#[test]
+fn growing_by_one_node_in_each_zone_moves_no_replica() {
+    let zones = ["a", "b", "c"];
+    let mut cluster = bootstrapped(&zones, 3);
+    for first in [4, 7] {
+        for (node, zone) in (first..).zip(zones) {
+            join(&mut cluster, node, zone);
+        }
+        add_groups(&mut cluster);
+        assert_eq!(cluster.replica_move(), None);
+        assert_equal_shares(&cluster);
     }
 }
 

@@ -169,7 +169,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn new_cluster_with_more_nodes_than_replicas_has_one_group_for_each() {
+async fn new_cluster_with_more_nodes_than_replicas_has_several_groups() {
     let cluster = TestCluster::of(2, |config| (config.groups, config.replication_factor) = (0, 1)).await;
     let metadata = metadata(cluster.at(1));
     assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, true));
@@ -197,6 +197,7 @@ async fn interrupted_growth_is_completed() {
     // This is the state after a rebalancer has failed between the first new group and the second.
     let interrupt = |metadata: &mut ClusterMetadata| {
         metadata.rebalances = true;
+        metadata.size_for(3, 3);
         Ok(MetadataChange::Write(metadata.add_group(2)))
     };
     assert_eq!(node.control.metadata.update(interrupt).await.unwrap(), Some(2));

@@ -154,8 +154,7 @@ pub struct Config {
     /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
     /// cluster.
     pub bootstrap_expect: usize,
-    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes and the data
-    /// size.
+    /// The number of data groups of a new cluster. 0: automatic, following the number of nodes.
     pub groups: u32,
     /// The replication factor of a new cluster: the number of voters per group.
     pub replication_factor: usize,

@@ -104,6 +104,13 @@ pub struct ClusterMetadata {
     /// number.
     #[serde(default)]
     pub adds_groups: bool,
+    /// The largest number of nodes for which the number of groups has been chosen, or 0 if it must be chosen
+    /// anew. Only a cluster with more nodes has grown.
+    #[serde(default)]
+    pub sized_for_nodes: usize,
+    /// The number of groups that was chosen then. The rebalancer adds groups while there are fewer.
+    #[serde(default)]
+    pub groups_wanted: usize,
     /// The number of voters that each data group should have.
     pub replication_factor: usize,
     /// The manually placed groups, each with the number of voters that the operator's last change has left.
@@ -169,13 +176,23 @@ impl BootstrapPlan {
     /// Returns the initial voters of every group, including the meta group, with the preferred leader first.
     pub fn placement(&self) -> BTreeMap<GroupId, Vec<NodeId>> {
         let nodes: Vec<NodeId> = self.initial_nodes.keys().copied().collect();
+        let stride = self.stride();
         let data = (1..=self.groups).map(|group| {
-            let first = (group as usize - 1) % nodes.len();
+            let first = (group as usize - 1) * stride % nodes.len();
             let replicas = nodes.iter().cycle().skip(first).take(self.replication_factor.min(nodes.len()));
             (group, replicas.copied().collect())
         });
         let meta = nodes.iter().copied().take(META_VOTERS_MAX).collect();
         data.chain([(META_GROUP, meta)]).collect()
+    }
+
+    /// Returns the distance between the first nodes of consecutive groups. It exceeds 1 if that gives all
+    /// nodes the same number of replicas, as with two groups of three on six nodes.
+    fn stride(&self) -> usize {
+        let nodes = self.initial_nodes.len();
+        let groups = self.groups.max(1) as usize;
+        let is_even = nodes.is_multiple_of(groups) && self.replication_factor.is_multiple_of(nodes / groups);
+        if is_even { nodes / groups } else { 1 }
     }
 
     /// Returns the metadata with which the cluster begins.
@@ -194,6 +211,8 @@ impl BootstrapPlan {
             replaced: BTreeSet::new(),
             groups: data.map(|(&group, nodes)| (group, nodes.iter().copied().collect())).collect(),
             adds_groups: self.adds_groups,
+            sized_for_nodes: self.initial_nodes.len(),
+            groups_wanted: self.groups as usize,
             replication_factor: self.replication_factor,
             manual_voters: BTreeMap::new(),
             rebalances: self.rebalances,
@@ -577,6 +596,28 @@ impl ClusterMetadata {
         is_allowed.then_some(group)
     }
 
+    /// Records that the cluster has grown to `nodes` and should have at least `groups`. Does nothing if it
+    /// has been sized for as many nodes already.
+    pub fn size_for(&mut self, nodes: usize, groups: usize) {
+        if nodes > self.sized_for_nodes {
+            self.sized_for_nodes = nodes;
+            self.groups_wanted = groups;
+        }
+    }
+
+    /// Switches the automatic addition of groups. Switching it on sizes the cluster for its current nodes.
+    pub fn set_adds_groups(&mut self, adds_groups: bool) {
+        if adds_groups && !self.adds_groups {
+            self.forget_size();
+        }
+        self.adds_groups = adds_groups;
+    }
+
+    fn forget_size(&mut self) {
+        self.sized_for_nodes = 0;
+        self.groups_wanted = 0;
+    }
+
     /// Records a new slot migration. Returns `false` and changes nothing if one is running.
     pub fn begin_migration(&mut self, operation: &Operation) -> bool {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
@@ -586,6 +627,10 @@ impl ClusterMetadata {
             if matches!(&*operation.kind, "add-groups" | "remove-group") {
                 // An operator who adds or removes a group has chosen the number of groups.
                 self.adds_groups &= operation.reason.is_some();
+            }
+            if operation.kind == "merge-groups" {
+                // Otherwise the groups would be added again at once, and none when the cluster grows back.
+                self.forget_size();
             }
             self.record(operation.clone());
         }
@@ -713,6 +758,27 @@ mod tests {
         assert_eq!(first, [1, 2, 3]);
         assert!(placement.values().all(|replicas| replicas.len() == 3));
         assert_eq!(bootstrap(2, 2).placement()[&2], [2, 1]);
+    }
+
+    #[test]
+    fn size_is_forgotten_after_a_merge_or_a_return_to_automatic_groups() {
+        let size_after = |change: fn(&mut ClusterMetadata)| {
+            let mut metadata = bootstrap(6, 2).initial_metadata();
+            change(&mut metadata);
+            (metadata.sized_for_nodes, metadata.groups_wanted)
+        };
+        assert_eq!(size_after(|metadata| metadata.size_for(9, 3)), (9, 3));
+        assert_eq!(size_after(|metadata| metadata.size_for(5, 5)), (6, 2));
+        assert_eq!(size_after(|metadata| assert!(metadata.remove_node(6))), (6, 2));
+        assert_eq!(size_after(|metadata| metadata.set_adds_groups(true)), (6, 2));
+        let merged = size_after(|metadata| {
+            assert!(metadata.begin_migration(&new_operation(1, "merge-groups", None, None)));
+        });
+        let automatic_again = size_after(|metadata| {
+            metadata.set_adds_groups(false);
+            metadata.set_adds_groups(true);
+        });
+        assert_eq!([merged, automatic_again], [(0, 0); 2]);
     }
 
     #[test]

@@ -272,12 +272,21 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
 }
 
 #[test]
-fn merging_is_advised_only_if_every_node_stores_several_groups() {
-    let is_advised = |groups, nodes| {
+fn merging_is_advised_only_for_surplus_automatic_groups() {
+    let advice = |groups, nodes, adds_groups| {
         let findings = findings_after(|c, g| {
             (*g, c.nodes) = ((0..=groups).map(group).collect(), (1..=nodes).map(node).collect());
+            c.adds_groups = adds_groups;
         });
-        findings.iter().any(|finding| finding.ok && finding.detail.ends_with("quorate group merge"))
+        let mut passed = findings.iter().filter(|finding| finding.ok && finding.check == "groups");
+        passed.find_map(|finding| Some(finding.detail.split_once("run: ")?.1.to_owned()))
     };
-    assert_eq!([is_advised(3, 3), is_advised(1, 3), is_advised(4, 4)], [true, false, false]);
+    assert_eq!(advice(3, 3, true).unwrap(), "quorate group merge");
+    let removals = "quorate group remove 3 && quorate group remove 4 && quorate group auto";
+    assert_eq!(advice(4, 6, true).unwrap(), removals);
+    for (groups, nodes, adds_groups) in
+        [(1, 3, true), (4, 4, true), (2, 5, true), (3, 3, false), (6, 6, false)]
+    {
+        assert_eq!(advice(groups, nodes, adds_groups), None, "{groups} groups on {nodes} nodes");
+    }
 }

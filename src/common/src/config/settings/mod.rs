@@ -243,8 +243,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "groups",
         value: "N",
         default: Some("0"),
-        help: "Fixed number of data groups of a new cluster; 0: one, and one for each node once there are more \
-             nodes than replicas",
+        help: "Fixed number of data groups of a new cluster; 0: the fewest that give all nodes \
+             equal shares. Redis Cluster clients are faster with one for each node",
         apply: |s, t| assign(&mut s.node.groups, number(t)),
     },
     Setting {
