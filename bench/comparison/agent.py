@@ -13,15 +13,20 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 import urllib.request
 from contextlib import suppress
 from pathlib import Path
+
+CGROUPS = Path("/sys/fs/cgroup")
+CGROUP_REMOVAL_S_MAX = 5
 
 
 class Agent:
     def __init__(self, parent):
         self.root = Path(tempfile.mkdtemp(prefix="quorate-bench-", dir=parent))
         self.processes = {}
+        self.cgroups = {}
         self.firewall_table = f"inet quorate_bench_{os.getpid()}"
         self.partitioned = False
         os.environ["PATH"] = f"{self.root}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"
@@ -58,10 +63,10 @@ class Agent:
             raise RuntimeError(f"{command[0]} failed: {(result.stderr or result.stdout).strip()[-500:]}")
         return result.stdout
 
-    def post(self, url):
-        """Sends an empty JSON object, and returns the response."""
+    def http(self, url, body=None):
+        """Sends a GET, or a POST with a body, and returns the response."""
         without_proxy = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with without_proxy.open(url, b"{}", timeout=5) as response:
+        with without_proxy.open(url, body and body.encode(), timeout=5) as response:
             return response.read().decode()
 
     def start(self, name, command, files):
@@ -99,17 +104,35 @@ class Agent:
         if name in self.processes:
             self.signal(name, "SIGKILL")
             self.processes.pop(name).wait()
+        if name in self.cgroups:
+            remove_cgroup(self.cgroups.pop(name))
         shutil.rmtree(self.root / name, ignore_errors=True)
 
     def cpu_seconds(self, name):
         """Returns the CPU time of a process and its children."""
-        ticks = 0
+        seconds = 0
         for pid in filter(str.isdigit, os.listdir("/proc")):
             with suppress(OSError):
                 if os.getpgid(int(pid)) == self.processes[name].pid:
                     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-                    ticks += sum(map(int, fields[11:15]))
-        return ticks / os.sysconf("SC_CLK_TCK")
+                    exited_children_s = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
+                    # This is the clock of clock_getcpuclockid(3). Ticks are too coarse for an idle server.
+                    seconds += time.clock_gettime(~int(pid) << 3 | 2) + exited_children_s
+        return seconds
+
+    def limit_cpu(self, name, quota_us, period_us):
+        """Limits a process and its future children to a CPU time in each period. A quota of None lifts the limit."""
+        version_2 = (CGROUPS / "cgroup.controllers").exists()
+        if name not in self.cgroups:
+            cgroup = (CGROUPS if version_2 else CGROUPS / "cpu") / f"{self.root.name}-{name}"
+            cgroup.mkdir()
+            self.cgroups[name] = cgroup
+            (cgroup / "cgroup.procs").write_text(str(self.processes[name].pid))
+        if version_2:
+            (self.cgroups[name] / "cpu.max").write_text(f"{quota_us or 'max'} {period_us}")
+        else:
+            (self.cgroups[name] / "cpu.cfs_period_us").write_text(str(period_us))
+            (self.cgroups[name] / "cpu.cfs_quota_us").write_text(str(quota_us or -1))
 
     def drop_packets(self, addresses):
         """Silently drops packets from these addresses. SSH is exempt, so that the agent remains reachable."""
@@ -137,6 +160,14 @@ class Agent:
         self.heal()
         # A disk can be slow to free space, which must not delay the next system.
         os.sync()
+
+
+def remove_cgroup(cgroup):
+    """Waits for the children of a killed process, which can outlive it for a moment."""
+    deadline = time.monotonic() + CGROUP_REMOVAL_S_MAX
+    while (cgroup / "cgroup.procs").read_text() and time.monotonic() < deadline:
+        time.sleep(0.01)
+    cgroup.rmdir()
 
 
 def serve(agent):

@@ -4,7 +4,7 @@ from dataclasses import replace
 from html import escape
 from statistics import median
 
-from . import tables
+from . import scaling, tables
 from .failover import WRITES_PER_SECOND
 from .systems import FSYNC, NO_PERSISTENCE
 from .workloads import CONNECTIONS
@@ -13,6 +13,8 @@ from .workloads import CONNECTIONS
 CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
 CHART_LATENCIES = ("set_p50_ms", "get_p50_ms")
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
+# Room for a throughput and its multiple.
+SCALING_VALUE_WIDTH = 92
 # The chart has its own background, because a page's theme need not match the browser's. The bars' colours are from the
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
@@ -28,8 +30,8 @@ text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 
 
 class Chart:
-    def __init__(self, title, systems):
-        self.title, self.systems = title, systems
+    def __init__(self, title, systems, value_width=VALUE_WIDTH):
+        self.title, self.systems, self.value_width = title, systems, value_width
         self.column_width = (WIDTH - 2 * MARGIN - LABEL_WIDTH) // len(systems)
         self.elements, self.y = [], MARGIN + 12
         for column, system in enumerate(systems):
@@ -69,7 +71,7 @@ class Chart:
             return
         value, text = cell
         if value > 0:
-            width = max(1, value / largest * (self.column_width - VALUE_WIDTH))
+            width = max(1, value / largest * (self.column_width - self.value_width))
             style = self.systems[column].partition(",")[0].lower()
             box = f'x="{x}" y="{self.y - 12}" width="{width:.1f}" height="{BAR_HEIGHT}"'
             self.elements.append(f'<rect {box} class="{style}"/>')
@@ -101,7 +103,7 @@ def table_rows(record, table, rows, systems, label):
         if not (values := record.values(system, row)):
             return None
         value = table.summarize(values)
-        return value, label(value) + tables.pause_mark(record, system, row)
+        return value, label(value) + tables.pause_mark(record, system, row) + tables.multiple(record, system, row)
 
     return [(row.title, [cell(system, row) for system in systems]) for row in rows]
 
@@ -185,9 +187,25 @@ def failover(record):
     )
 
 
+def throughput_by_nodes(record, profile):
+    """Returns the chart of the scaling experiment in one profile, or None if the record has no throughput."""
+    record = record.of_profile(profile)
+    rates = tables.scaling_tables(record)[0]
+    if not (systems := rates.systems(record)):
+        return None
+    chart = Chart("Throughput by number of nodes, with the same CPU limit for each", systems, SCALING_VALUE_WIDTH)
+    measured = {row.workload for row in rates.measured_rows(record)}
+    for name, workload in scaling.WORKLOADS.items():
+        rows = [row for row in tables.scaling_rows(record, "", name, "per_second") if row.workload in measured]
+        heading = f"{workload.title}: requests per second (higher is better)"
+        chart.section(heading, table_rows(record, rates, rows, systems, thousands), shared_scale=True)
+    return chart.svg([*tables.scaling_notes(record), source(record)])
+
+
 def write(record, directory):
     """Draws every chart for which the record has samples."""
-    drawn = {f"performance-{profile}.svg": performance(record, profile) for profile in record.header["profiles"]}
+    kind, draw = ("scaling", throughput_by_nodes) if tables.is_scaling(record) else ("performance", performance)
+    drawn = {f"{kind}-{profile}.svg": draw(record, profile) for profile in record.header["profiles"]}
     for name, svg in {**drawn, "failover.svg": failover(record)}.items():
         if svg:
             (directory / name).write_text(svg)

@@ -1,6 +1,7 @@
 """Measures the throughput and the latency of one system."""
 
 import time
+from contextlib import nullcontext
 
 from . import Failure
 from .pauses import PauseDetector
@@ -24,16 +25,21 @@ def measure(machines, clients, system, workloads):
                 yield name, {"failure": str(failure)}
 
 
-def measure_workload(clients, system, workload, detector):
+def measure_workload(clients, system, workload, detector, cpu_limit=nullcontext):
     settle(system)
     leadership = system.leadership()
-    cpu_before_s = system.cpu_seconds()
-    paused_share = detector.begin()
-    metrics = workload.run(clients, system)
+    counted_before = system.counters()
+    with cpu_limit():
+        started, cpu_before_s = time.monotonic(), system.cpu_seconds()
+        paused_share = detector.begin()
+        metrics = workload.run(clients, system)
+        cpu_s = system.cpu_seconds() - cpu_before_s
+        metrics["cores"] = cpu_s / (time.monotonic() - started)
     if detector.available:
         metrics["paused"] = paused_share()
     if requests := metrics.pop("requests", None):
-        metrics["cpu_us"] = (system.cpu_seconds() - cpu_before_s) * 1e6 / requests
+        metrics["cpu_us"] = cpu_s * 1e6 / requests
+        metrics.update({name: (count - counted_before[name]) / requests for name, count in system.counters().items()})
     if system.leadership() != leadership:
         raise Failure("the leadership changed during the measurement")
     return metrics

@@ -1,12 +1,15 @@
 """Starts and inspects the systems under test. Server number N of a system runs on server machine number N."""
 
 import json
+import re
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from . import Failure
 from .machines import wait_until
 
 ETCD = "etcd, 3 members"
+VALKEY_CLUSTER = "Valkey, Cluster, asynchronous"
 WAITAOF = "Valkey, 3 servers, WAITAOF"
 FSYNC = "Valkey, 1 server, fsync"
 NO_PERSISTENCE = "Valkey, 1 server, no disk"
@@ -26,8 +29,8 @@ class Configuration:
 
 
 class System:
-    # The protocols of quorate-bench for the ordinary workloads, and for the one over HTTP.
-    protocol, http_protocol = "resp", None
+    # The protocols of quorate-bench for the ordinary workloads, for the one over HTTP, and for routing by slot.
+    protocol, http_protocol, cluster_protocol = "resp", None, None
     waitaof = False
 
     def __init__(self, machines, name, port, servers=3):
@@ -54,6 +57,28 @@ class System:
     def cpu_seconds(self):
         return sum(server.call("cpu_seconds") for server in self.servers)
 
+    @contextmanager
+    def cpu_limit(self, quota_us, period_us):
+        """Gives each server only this much CPU time in each period."""
+        try:
+            for server in self.servers:
+                server.call("limit_cpu", quota_us, period_us)
+            yield
+        finally:
+            for server in self.servers:
+                server.call("limit_cpu", None, period_us)
+
+    def counters(self):
+        """Returns totals of the whole cluster, whose increase is reported for each request."""
+        return {}
+
+    def layout(self):
+        """Returns what a sample records about the cluster besides its size."""
+        return {}
+
+    def set_default_ttl(self, ttl_ms):
+        """Makes the keys of all later writes expire, if the system has such a setting."""
+
     def primary(self):
         """Returns the host to which all Sentinels direct clients, or None if they disagree."""
         command = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", MASTER_NAME)
@@ -67,7 +92,7 @@ class System:
 
 
 class Quorate(System):
-    http_protocol = "http"
+    http_protocol, cluster_protocol = "http", "resp-cluster"
     HTTP_PORT, PEER_PORT, RESP_PORT, CLUSTER_PORT = 17071, 17171, 17271, 17371
     sentinel_port = RESP_PORT
 
@@ -88,11 +113,33 @@ class Quorate(System):
             self.servers.append(machine.start_server("quorate", *command.split(), *self.configuration.flags))
         self.wait_until("the start", lambda: self.replicated() and self.balanced_leaders())
 
+    def cli(self, *command):
+        options = ("--endpoint", f"{self.hosts[0]}:{self.HTTP_PORT}", "--output", "json")
+        return self.machines.servers[0].run(self.configuration.program, *options, *command)
+
     def groups(self):
-        endpoint = f"{self.hosts[0]}:{self.HTTP_PORT}"
-        command = (self.configuration.program, "--endpoint", endpoint, "--output", "json", "group", "list")
         # Group 0 has only metadata.
-        return [group for group in json.loads(self.machines.servers[0].run(*command))["groups"] if group["id"] != 0]
+        return [group for group in json.loads(self.cli("group", "list"))["groups"] if group["id"] != 0]
+
+    def layout(self):
+        return {"groups": len(self.groups())}
+
+    def set_default_ttl(self, ttl_ms):
+        self.cli("namespace", "set", "default", "--default-ttl", f"{ttl_ms}ms")
+
+    def counters(self):
+        text = "\n".join(self.machines.client.call("http", f"http://{node}/metrics") for node in self.endpoints("http"))
+
+        def total(name):
+            """Sums over the groups the value of the replica that is furthest ahead."""
+            series = re.findall(rf"^{name}(\{{.*\}}) (\S+)$", text, re.MULTILINE)
+            return sum(dict(sorted((labels, float(value)) for labels, value in series)).values())
+
+        return {
+            "frames": sum(map(float, re.findall(r"^quorate_peer_frames_out_total (\S+)$", text, re.MULTILINE))),
+            "entries": total("quorate_group_applied_index"),
+            "expired": total("quorate_expired_total"),
+        }
 
     def replicated(self):
         groups = self.groups()
@@ -119,7 +166,8 @@ class Quorate(System):
         return self.hosts[self.wait_until("balanced leaders", self.balanced_leaders)[0]]
 
     def endpoints(self, protocol):
-        return [f"{host}:{self.HTTP_PORT if protocol == 'http' else self.port}" for host in self.hosts]
+        port = {"http": self.HTTP_PORT, "resp-cluster": self.CLUSTER_PORT}.get(protocol, self.port)
+        return [f"{host}:{port}" for host in self.hosts]
 
 
 class Etcd(System):
@@ -127,8 +175,8 @@ class Etcd(System):
     protocol = http_protocol = "etcd"
     PEER_PORT = 16386
 
-    def __init__(self, machines):
-        super().__init__(machines, ETCD, 16385)
+    def __init__(self, machines, name=ETCD, members=3):
+        super().__init__(machines, name, 16385, members)
 
     def start(self):
         members = ",".join(f"{host}=http://{host}:{self.PEER_PORT}" for host in self.hosts)
@@ -144,7 +192,7 @@ class Etcd(System):
 
     def leadership(self):
         urls = [f"http://{host}:{self.port}/v3/maintenance/status" for host in self.hosts]
-        statuses = [json.loads(self.machines.client.call("post", url)) for url in urls]
+        statuses = [json.loads(self.machines.client.call("http", url, "{}")) for url in urls]
         return [(status.get("leader"), status["raftTerm"]) for status in statuses]
 
 
@@ -215,11 +263,69 @@ class ValkeyWithSentinel(Valkey):
         return primary and self.replicates_from(self.hosts.index(primary))
 
 
+class ValkeyCluster(System):
+    """Shards of a primary and two replicas, so that each key has as many copies as in Quorate."""
+
+    protocol = cluster_protocol = "resp-cluster"
+    COPIES, SLOTS, BUS_PORT = 3, 16384, 16384
+
+    def __init__(self, machines, nodes):
+        super().__init__(machines, VALKEY_CLUSTER, 16383, nodes)
+        self.shards = nodes // self.COPIES
+
+    def start(self):
+        for server, machine in enumerate(self.machines.servers[: len(self.hosts)]):
+            command = (
+                f"valkey-server --bind {machine.address} --port {self.port} --protected-mode no --cluster-enabled yes"
+                f" --cluster-port {self.BUS_PORT} --cluster-announce-ip {machine.address} --repl-diskless-sync-delay 0"
+            )
+            self.servers.append(machine.start_server("valkey-cluster", *command.split(), "--save", "", *FSYNC_ALWAYS))
+            self.wait_until("the start", lambda: self.query(server, "PING"))
+        self.form_shards()
+        self.wait_until("the replicas", lambda: all(map(self.ready, range(len(self.hosts)))))
+
+    def form_shards(self):
+        """The first servers become the primaries. `valkey-cli --cluster create` refuses fewer than three."""
+        for shard in range(self.shards):
+            first, end = (self.SLOTS * number // self.shards for number in (shard, shard + 1))
+            self.query(shard, "CLUSTER", "SET-CONFIG-EPOCH", shard + 1)
+            self.query(shard, "CLUSTER", "ADDSLOTSRANGE", first, end - 1)
+        for server in range(len(self.hosts)):
+            for host in self.hosts[:server]:
+                self.query(server, "CLUSTER", "MEET", host, self.port, self.BUS_PORT)
+        for server in range(self.shards, len(self.hosts)):
+            primary = self.query(server % self.shards, "CLUSTER", "MYID")
+            self.wait_until("a replica", lambda: self.query(server, "CLUSTER", "REPLICATE", primary))
+
+    def info(self, server, *command):
+        """Returns a reply in the format of INFO, which valkey-cli does not convert to JSON."""
+        return self.machines.servers[server].run("valkey-cli", "-h", self.hosts[server], "-p", self.port, *command)
+
+    def ready(self, server):
+        replicates = server < self.shards or self.query(server, "ROLE")[3] == "connected"
+        return replicates and "cluster_state:ok" in self.info(server, "CLUSTER", "INFO")
+
+    def layout(self):
+        return {"groups": self.shards}
+
+    def counters(self):
+        replies = (self.info(primary, "INFO", "stats") for primary in range(self.shards))
+        return {"expired": sum(int(re.search(r"expired_keys:(\d+)", reply)[1]) for reply in replies)}
+
+    def leadership(self):
+        return [self.query(server, "ROLE")[0] for server in range(len(self.hosts))]
+
+
 RIVALS = {
     "etcd": Etcd,
     "waitaof": lambda machines: Valkey(machines, WAITAOF, 16381, FSYNC_ALWAYS, replicas=2, waitaof=True),
     "fsync": lambda machines: Valkey(machines, FSYNC, 16379, FSYNC_ALWAYS),
     "no-disk": lambda machines: Valkey(machines, NO_PERSISTENCE, 16380, ()),
+}
+# Each returns None if the system has no comparable layout with this many nodes.
+SCALING_RIVALS = {
+    "etcd": lambda machines, nodes: Etcd(machines, "etcd, no TTLs", nodes),
+    "cluster": lambda machines, nodes: None if nodes % ValkeyCluster.COPIES else ValkeyCluster(machines, nodes),
 }
 SENTINEL_RIVALS = {
     "sentinel-5s": lambda machines: ValkeyWithSentinel(machines, 5),

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from statistics import median
 
-from . import pauses
+from . import pauses, scaling
 from .failover import FAULTS, WRITES_PER_SECOND
-from .workloads import THROUGHPUT
+from .workloads import CONNECTIONS, THROUGHPUT
 
 PAUSE_MARK = "†"
 
@@ -16,6 +16,8 @@ class Row:
     title: str
     workload: str
     metric: str
+    # The workload of which this row's result is also shown as a multiple.
+    baseline: str | None = None
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,57 @@ LOST = Table("Failover: acknowledged writes lost, in the worst trial", fault_row
 TABLES = [RATES, LATENCIES, CPU, PAUSES, ERRORS, LOST]
 
 
+def scaling_rows(record, title, workload, metric):
+    """Returns a row for each size of a cluster. Throughputs are compared with that of the smallest."""
+    sizes = record.header["settings"]["nodes"]
+    names = [scaling.sample_name(workload, nodes) for nodes in sizes]
+    baseline = names[0] if metric == "per_second" else None
+    return [Row(f"{title}{nodes} nodes", name, metric, baseline) for nodes, name in zip(sizes, names)]
+
+
+def scaling_tables(record):
+    def idle(title, metric, style):
+        return Table(title, scaling_rows(record, "", "idle", metric), style)
+
+    def loaded(title, metric, style):
+        workloads = scaling.WORKLOADS.items()
+        rows = [row for name, load in workloads for row in scaling_rows(record, f"{load.title}, ", name, metric)]
+        return Table(title, rows, style)
+
+    return [
+        loaded("Requests per second, and as a multiple of the smallest cluster's", "per_second", ",.0f"),
+        idle("Idle CPU time in ms per second, summed over all servers", "idle_ms", ",.1f"),
+        idle("Groups or shards", "groups", ".0f"),
+        loaded(CPU.title, "cpu_us", ".0f"),
+        loaded("CPU time in % of the sum of the servers' limits", "limit_percent", ".0f"),
+        *(loaded(f"Latency in ms, {name}", f"{name}_ms", ".1f") for name in pauses.QUANTILES),
+        loaded("Frames between nodes per request", "frames", ".2f"),
+        loaded("Log entries per request", "entries", ".3f"),
+        loaded("Expired keys per request", "expired", ".2f"),
+    ]
+
+
+def is_scaling(record):
+    return "nodes" in record.header["settings"]
+
+
+def scaling_notes(record):
+    percent = record.header["settings"]["cpu_percent"]
+    return [
+        f"Each server is limited to {percent} % of a core. There are {CONNECTIONS} concurrent requests for each node. "
+        f"Writes expire after {scaling.TTL_MS} ms, except in etcd.",
+        "Quorate and etcd acknowledge a write when a majority has it on disk. Valkey Cluster does not wait for "
+        "its replicas, and needs a multiple of three nodes.",
+    ]
+
+
+def multiple(record, system, row):
+    """Returns the result as a multiple of its baseline, as a suffix."""
+    if row.baseline in (None, row.workload) or not (base := record.values(system, Row("", row.baseline, row.metric))):
+        return ""
+    return f" · {median(record.values(system, row)) / median(base):.2f}×"
+
+
 def pause_mark(record, system, row):
     """Marks a percentile if pauses affected enough repeats to decide their median."""
     shares = record.values(system, Row("", row.workload, "paused"))
@@ -95,7 +148,7 @@ def cell(table, record, system, row):
     if not (values := record.values(system, row)):
         return "-"
     spread = f" ({min(values):{table.style}}–{max(values):{table.style}})" if len(set(values)) > 1 else ""
-    return f"{table.summarize(values):{table.style}}{pause_mark(record, system, row)}{spread}"
+    return f"{table.summarize(values):{table.style}}{pause_mark(record, system, row)}{spread}{multiple(record, system, row)}"
 
 
 def markdown_table(table, record):
@@ -114,8 +167,10 @@ def markdown(record):
         lines.append(f"{PAUSE_MARK} marks a percentile that pauses of the machine affected.")
     else:
         lines.append("Pauses of the machine were not measured.")
+    if is_scaling(record):
+        lines += ["", *scaling_notes(record)]
     for profile in record.header["profiles"]:
         lines += ["", f"## {profile.capitalize()} profile", "", f"The idle machine had {conditions(record, profile)}."]
-        for table in TABLES:
+        for table in scaling_tables(record) if is_scaling(record) else TABLES:
             lines += markdown_table(table, record.of_profile(profile))
     return "\n".join(lines) + "\n"

@@ -7,35 +7,50 @@ from dataclasses import dataclass
 from functools import partial
 
 from . import Failure
+from .machines import Machine
 
 CONNECTIONS, VALUE_BYTES, PIPELINE = 64, 100, 16
 # valkey-benchmark substitutes 12 digits, which gives the same 16-byte keys as those of quorate-bench.
 KEY = "0000__rand_int__"
 MGET, MSET = ["MGET", *[KEY] * 10], ["MSET", *[KEY, "__data__"] * 10]
+# A rate limiter with a fixed window.
+LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
+SCRIPT = ["EVAL", LIMITER, 1, "rate__rand_int__"]
 # A client fails if it exceeds its duration by this much.
 OVERRUN_S_MAX = 15
 WARMUP_S = 0.25
 FILL_KEYS_PER_SECOND_MIN = 500
+# quorate-bench counts a miss as an error, and lists each distinct message once.
+MISS = "a key that was written is missing"
 
 
+@dataclass(frozen=True)
 class Clients:
     """Runs clients on the client machine. The metric `requests` includes a warm-up, as the servers' CPU time does."""
 
-    def __init__(self, machine, keys, duration_s, rate):
-        self.machine, self.keys, self.duration_s, self.rate = machine, keys, duration_s, rate
+    machine: Machine
+    keys: int
+    duration_s: int
+    rate: int
+    warmup_s: float = WARMUP_S
 
-    def load(self, system, protocol, options, duration_s, timeout_s=OVERRUN_S_MAX):
-        """Runs quorate-bench against all endpoints, and returns its results by operation: `get`, `set` and `all`."""
+    def load(self, system, protocol, options, duration_s, timeout_s=OVERRUN_S_MAX, expiring=False):
+        """Runs quorate-bench against all endpoints, and returns its results by operation: `get`, `set` and `all`.
+
+        If keys are `expiring`, a miss counts towards the throughput of `all`, but has no latency.
+        """
         command = ["quorate-bench", "load", protocol, "--json", "-", "--keys", self.keys, "--value-size", VALUE_BYTES]
-        command += ["--warmup", f"{WARMUP_S * 1000:.0f}ms", "--duration", f"{duration_s * 1000:.0f}ms", *options]
+        command += ["--warmup", f"{self.warmup_s * 1000:.0f}ms", "--duration", f"{duration_s * 1000:.0f}ms", *options]
         command += [f"--endpoint={endpoint}" for endpoint in system.endpoints(protocol)]
         command += ["--waitaof"] if system.waitaof else []
         run = json.loads(self.machine.start("load", *command).finish(duration_s + timeout_s))["runs"][0]
-        if run["errors"] or run["unsent"]:
+        misses = run["errors"] if expiring and run["error_samples"] == [MISS] else 0
+        if run["errors"] > misses or run["unsent"]:
             raise Failure(f"{run['errors']} requests failed and {run['unsent']} were not sent: {run['error_samples']}")
         if not run["operations"]:
             raise Failure(f"no request completed in {duration_s} s")
-        return {"all": run["operations"][-1], **{row["operation"]: row for row in run["operations"]}}
+        total = {**run["operations"][-1], "per_second": run["operations"][-1]["per_second"] + misses / duration_s}
+        return {**{row["operation"]: row for row in run["operations"]}, "all": total}
 
     def fill(self, system):
         """Writes every key, which quorate-bench does before it reads."""
@@ -47,7 +62,7 @@ class Clients:
         options += ["--read-ratio", read_ratio, "--distribution", distribution]
         protocol = system.http_protocol if http else system.protocol
         per_second = self.load(system, protocol, options, self.duration_s)["all"]["per_second"]
-        return {"per_second": per_second, "requests": per_second * (self.duration_s + WARMUP_S)}
+        return {"per_second": per_second, "requests": per_second * (self.duration_s + self.warmup_s)}
 
     def latency(self, system):
         options = ["--no-fill", "--connections", CONNECTIONS, "--rate", self.rate, "--read-ratio", 0.5]
@@ -57,17 +72,24 @@ class Clients:
             raise Failure("too few requests for a latency; raise --rate or --duration")
         return {f"{kind}_{p}_ms": rows[kind][f"{p}_us"] / 1000 for kind in ("set", "get") for p in ("p50", "p99")}
 
-    def valkey_benchmark(self, system, command):
-        waitaof = system.waitaof and command is MSET
-        options = ["-h", system.leader_host(), "-p", system.port, "-r", self.keys, "-d", VALUE_BYTES]
-        options += ["-c", CONNECTIONS, "--duration", self.duration_s, "--csv", "--"]
-        suffix = [";", "WAITAOF", 1, 1, 0] if waitaof else []
-        process = self.machine.start("benchmark", "valkey-benchmark", *options, *command, *suffix)
-        row = next(csv.DictReader(process.finish(self.duration_s + OVERRUN_S_MAX).splitlines()), {})
-        # valkey-benchmark counts WAITAOF as a request.
-        per_second = float(row.get("rps", 0)) / (2 if waitaof else 1)
-        if not per_second > 0:
+    def benchmark(self, options, command):
+        """Runs valkey-benchmark, and returns its results by the names of its CSV columns."""
+        options = [*options, "--duration", self.duration_s, "--csv", "--"]
+        process = self.machine.start("benchmark", "valkey-benchmark", *options, *command)
+        # In cluster mode, a list of the nodes precedes the table.
+        lines = [line for line in process.finish(self.duration_s + OVERRUN_S_MAX).splitlines() if line.startswith('"')]
+        row = next(csv.DictReader(lines), {})
+        if not float(row.get("rps", 0)) > 0:
             raise Failure("valkey-benchmark completed no request")
+        return row
+
+    def valkey_benchmark(self, system, command):
+        waitaof = system.waitaof and command is not MGET
+        options = ["-h", system.leader_host(), "-p", system.port, "-r", self.keys, "-d", VALUE_BYTES]
+        suffix = [";", "WAITAOF", 1, 1, 0] if waitaof else []
+        row = self.benchmark([*options, "-c", CONNECTIONS], [*command, *suffix])
+        # valkey-benchmark counts WAITAOF as a request.
+        per_second = float(row["rps"]) / (2 if waitaof else 1)
         return {"per_second": per_second, "requests": per_second * self.duration_s}
 
     def ioredis(self, system):
@@ -93,7 +115,7 @@ def over_http(title, read_ratio):
     return Workload(title, run, lambda system: system.http_protocol)
 
 
-def multi_key(title, command):
+def repeated(title, command):
     return Workload(title, partial(Clients.valkey_benchmark, command=command), lambda system: system.protocol == "resp")
 
 
@@ -110,8 +132,9 @@ THROUGHPUT = {
     "zipf-pipeline": generated(
         "Popular keys, pipelined, half writes", read_ratio=0.5, pipeline=PIPELINE, distribution="zipfian"
     ),
-    "mset": multi_key("`MSET` of 10 keys", MSET),
-    "mget": multi_key("`MGET` of 10 keys", MGET),
+    "mset": repeated("`MSET` of 10 keys", MSET),
+    "mget": repeated("`MGET` of 10 keys", MGET),
+    "script": repeated("Rate-limit script", SCRIPT),
     # WAITAOF would block the only connection of ioredis.
     "ioredis": Workload(
         "ioredis, half writes", Clients.ioredis, lambda system: system.protocol == "resp" and not system.waitaof
