@@ -9,6 +9,7 @@ use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_common::task_supervision::poll_only_when_woken;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -97,7 +98,7 @@ async fn drive_both(
     let ended = tokio::select! {
         ended = read_all(input, reader, end, &contact, context) => ended,
         ended = write_all(output, end, context) => ended,
-        ended = keep_alive(end, &contact, context) => ended,
+        ended = poll_only_when_woken(keep_alive(end, &contact, context)) => ended,
     };
     ended.err().unwrap_or(CloseReason::Closed)
 }

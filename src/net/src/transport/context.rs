@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_base::NodeId;
-use quorate_common::task_supervision::TaskMonitor;
+use quorate_common::task_supervision::{TaskMonitor, poll_only_when_woken};
 use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -161,7 +161,7 @@ impl TransportContext {
 
 /// Waits until the stop signal is `true` or its sender is dropped.
 pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
-    let _ = stop.wait_for(|stop| *stop).await;
+    poll_only_when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).await;
 }
 
 /// The time at which something was last received or observed. Any task can read and write it.

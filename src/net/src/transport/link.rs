@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
+use quorate_common::task_supervision::poll_only_when_woken;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
@@ -353,7 +354,7 @@ impl Link {
         let (ended, replacement) = tokio::select! {
             biased;
             ended = drive(&mut dialled.stream, &mut dialled.reader, self, &self.context) => (ended, None),
-            replacement = Box::pin(self.replacement(source)) => (CloseReason::Rerouted, Some(replacement)),
+            replacement = poll_only_when_woken(self.replacement(source)) => (CloseReason::Rerouted, Some(replacement)),
         };
         tracing::warn!(node = self.node, %source, lane = ?self.lane, %ended, "lost connection to peer");
         if self.lane == Lane::Liveness {
