@@ -24,7 +24,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Entry = RaftEntry;
     type AsyncRuntime = Runtime;
     type Responder<T>
-        = openraft::impls::OneshotResponder<Self, T>
+        = Callback<T>
     where
         T: Send + 'static;
     type Batch<T>
@@ -32,6 +32,23 @@ impl openraft::RaftTypeConfig for TypeConfig {
     where
         T: Send + 'static;
     type ErrorSource = openraft::AnyError;
+}
+
+/// Receives the result of a proposal in the task that has produced it, so that no task has to wait for an
+/// entry. It is dropped without a call if the replica stops first.
+pub struct Callback<T>(Box<dyn FnOnce(T) + Send + Sync>);
+
+impl<T> Callback<T> {
+    /// Wraps a function, which must be quick and must not block.
+    pub fn new(on_complete: impl FnOnce(T) + Send + Sync + 'static) -> Self {
+        Self(Box::new(on_complete))
+    }
+}
+
+impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for Callback<T> {
+    fn on_complete(self, result: T) {
+        (self.0)(result);
+    }
 }
 
 /// The term and the node of a leader. They are ordered, so that two candidates of one term do not block each

@@ -23,7 +23,6 @@ use async_ack::{AsyncWrites, BacklogTicket};
 use bytes::Bytes;
 use cleanup::{Cleanup, finished_by};
 use openraft::errors::ClientWriteError;
-use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use pause::{GatePass, PauseGate};
 use quorate_base::codec::DecodeError;
@@ -37,7 +36,7 @@ use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, Reply, SetNamespaces, SkipVersions,
     TaggedProposal, encode_commands, is_cleanup,
 };
-use raft_store::types::{LeaderId, TypeConfig};
+use raft_store::types::{Callback, LeaderId, TypeConfig};
 use throttle::WriteThrottle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -332,9 +331,7 @@ impl Batcher {
             return Ok(replies);
         }
         let _finishing = finished.map(|ids| self.cleanup.mark(ids));
-        let (outcome, queued) = result_rx
-            .await
-            .unwrap_or_else(|_| (Err(ProposeError::Unknown("the node is stopping".into())), Duration::ZERO));
+        let (outcome, queued) = result_rx.await.unwrap_or_else(|_| (Err(stopped()), Duration::ZERO));
         trace::record(|RequestStats { timings: times, .. }| {
             times.queued = times.queued.max(queued);
             times.applied = times.applied.max(since.elapsed().saturating_sub(queued));
@@ -477,7 +474,7 @@ impl BatchWorker {
         packer.push(command);
         let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
         let entry = packer.finish(time_ms, wall_ms);
-        self.submit(leader, entry).await.await
+        self.commit(leader, entry).await
     }
 
     fn reject_queued(&mut self, first: Proposal, error: &ProposeError) {
@@ -514,7 +511,7 @@ impl BatchWorker {
         }
         let (entry, waiters) = self.pack(vec![proposal], None);
         let _in_flight = self.window.add(&entry);
-        send_results(self.submit(leader, entry).await.await, waiters);
+        send_results(self.commit(leader, entry).await, waiters);
     }
 
     fn reply_without_entry(&self, proposal: Proposal, reply: Reply) {
@@ -540,35 +537,37 @@ impl BatchWorker {
         self.throttle.charge(entry.as_bytes().len());
         let started = Instant::now();
         let snapshot_throttle = self.snapshot_throttle.clone();
-        let outcome = self.submit(leader, entry).await;
-        task::spawn(async move {
-            let outcome = outcome.await;
+        let complete = move |outcome| {
             snapshot_throttle.record_latency(started.elapsed());
             drop(evicting);
             drop(in_flight);
             drop(pass);
             send_results(outcome, waiters);
-        });
+        };
+        self.submit(leader, entry, complete).await;
     }
 
-    /// Submits an entry to Raft. The returned future resolves when the entry is applied.
+    /// Submits an entry to Raft, and waits until it is applied.
+    async fn commit(&self, leader: LeaderId, entry: CommandBatch) -> ProposeResult {
+        let (complete, outcome) = oneshot::channel();
+        self.submit(leader, entry, |outcome| drop(complete.send(outcome))).await;
+        outcome.await.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Submits an entry to Raft, which calls `complete` when the entry is applied or has failed. If Raft
+    /// stops first, it drops `complete`.
     async fn submit(
         &self,
         leader: LeaderId,
         entry: CommandBatch,
-    ) -> impl Future<Output = ProposeResult> + Send + use<> {
+        complete: impl FnOnce(ProposeResult) + Send + Sync + 'static,
+    ) {
         assert!(
             self.leadership.applied.clock.leads(&leader),
             "invariant 10: a leader timestamps entries only after it has applied those of earlier terms"
         );
-        let (responder, outcome) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
-        let sent = self.leadership.raft.write(entry).with_leader(leader).responder(responder).await;
-        async move {
-            match sent {
-                Ok(()) => outcome_of(outcome.await.ok()),
-                Err(fatal) => Err(ProposeError::Unknown(fatal.to_string())),
-            }
-        }
+        let responder = Callback::new(|result| complete(outcome_of(result)));
+        let _ = self.leadership.raft.write(entry).with_leader(leader).responder(responder).await;
     }
 
     /// Backpressure: evicts keys while the group is far over its quota, so that writes cannot outpace
@@ -651,15 +650,16 @@ impl BatchWorker {
     }
 }
 
-fn outcome_of(result: Option<ClientWriteResult<TypeConfig>>) -> ProposeResult {
+fn outcome_of(result: ClientWriteResult<TypeConfig>) -> ProposeResult {
     match result {
-        Some(Ok(response)) => Ok(response.data),
-        Some(Err(ClientWriteError::ForwardToLeader(forward))) => {
-            Err(ProposeError::NotLeader(forward.leader_id))
-        }
-        Some(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
-        None => Err(ProposeError::Unknown("the group stopped before the write was applied".into())),
+        Ok(response) => Ok(response.data),
+        Err(ClientWriteError::ForwardToLeader(forward)) => Err(ProposeError::NotLeader(forward.leader_id)),
+        Err(error) => Err(ProposeError::Unknown(error.to_string())),
     }
+}
+
+fn stopped() -> ProposeError {
+    ProposeError::Unknown("the group stopped before the write was applied".into())
 }
 
 pub(crate) fn send_results(outcome: ProposeResult, waiters: Waiters) {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::ClientWriteError;
-use openraft::impls::OneshotResponder;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
@@ -62,7 +61,8 @@ async fn written_as(
     leader: LeaderId,
     name: &str,
 ) -> Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError> {
-    let (responder, outcome) = OneshotResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::new_pair();
+    let (complete, outcome) = oneshot::channel();
+    let responder = raft_store::Callback::new(|result| drop(complete.send(result)));
     group.leadership.raft.write(entry(name)).with_leader(leader).responder(responder).await.unwrap();
     soon(outcome).await
 }
