@@ -56,8 +56,8 @@ pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
 /// Requests share a batch only if their deadlines differ from that of the first by at most its timeout
 /// divided by this.
 pub const BATCH_DEADLINE_SPREAD_DIVISOR: u32 = 64;
-/// With at least this many reads in flight, a new batch of reads stays open until one of their batches is
-/// complete.
+/// With at least this many requests in flight, a new batch of reads or a new log entry stays open until
+/// earlier ones are complete.
 pub const BATCH_BUSY_REQUESTS_MIN: usize = 8;
 /// The longest time for which a batch stays open for that reason. Timer granularity adds up to a millisecond.
 pub const BATCH_BUSY_WAIT_MAX: Duration = Duration::from_millis(1);

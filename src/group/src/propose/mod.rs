@@ -354,6 +354,10 @@ impl Batcher {
 }
 
 impl Queued {
+    fn fills_an_entry(&self) -> bool {
+        BatchBuilder::is_full_at(self.commands.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+
     fn add(&self, commands: usize, bytes: usize) -> bool {
         let before = self.commands.fetch_add(commands, Ordering::Relaxed);
         let bytes_before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -412,6 +416,9 @@ impl BatchWorker {
             let Some(first) = next else { return };
             if first.batch.is_cleanup() && self.received.is_empty() {
                 self.await_carrier(first.since + CLEANUP_DELAY).await;
+            }
+            if !self.queued.fills_an_entry() {
+                self.window.gather().await;
             }
             self.window.await_space(|| self.leadership.map.read().last_entry_bytes()).await;
             self.throttle.admit().await;

@@ -1,13 +1,16 @@
 //! Limits the entries that a leader has in flight.
 //!
-//! Many small entries may be in flight, so that a write never waits for an earlier sync before its own. Their
+//! Many small entries may be in flight, so that a write never waits for a slow sync before its own. Their
 //! total size stays that of two full ones, on which eviction and the memory limit rely.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_common::limits::{BATCH_BUSY_REQUESTS_MIN, BATCH_BUSY_WAIT_MAX};
 use quorate_state::command::{BatchBuilder, CommandBatch};
 use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use crate::limits::{FULL_PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_IN_FLIGHT_MAX};
 
@@ -35,6 +38,21 @@ pub(super) struct InFlight {
 impl Window {
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.lock().entries == 0
+    }
+
+    /// Under load, waits briefly for the entries in flight, so that the next entry collects the proposals that
+    /// arrive meanwhile. An entry costs every replica far more than a command does.
+    pub(super) async fn gather(&self) {
+        let is_busy = || self.in_flight.lock().commands >= BATCH_BUSY_REQUESTS_MIN;
+        if is_busy() {
+            let applied = async {
+                while is_busy() {
+                    self.shrunk.notified().await;
+                }
+            };
+            let _ = timeout(BATCH_BUSY_WAIT_MAX, applied).await;
+            yield_now().await;
+        }
     }
 
     /// Waits until another entry may be proposed. Short commands can store a lot, so each entry in flight is
@@ -67,5 +85,42 @@ impl Drop for InFlight {
         in_flight.commands -= self.commands;
         in_flight.bytes -= self.bytes;
         self.window.shrunk.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_base::key::Key;
+    use quorate_state::command::{Command, Condition, Delete};
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// Returns how long the next entry waits behind one of `commands`, which takes `commit` to be applied.
+    async fn wait_behind(commands: usize, commit: Duration) -> Duration {
+        let delete = Command::Delete(Delete { key: Key::new(0, b"k").unwrap(), condition: Condition::None });
+        let mut entry = BatchBuilder::new();
+        for _ in 0..commands {
+            entry.push(&delete);
+        }
+        let window = Arc::new(Window::default());
+        let in_flight = window.add(&entry.finish(0, 0));
+        tokio::spawn(async move {
+            sleep(commit).await;
+            drop(in_flight);
+        });
+        let began = Instant::now();
+        window.gather().await;
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entry_waits_only_under_load_and_not_for_a_slow_commit() {
+        let slow = 100 * BATCH_BUSY_WAIT_MAX;
+        assert_eq!(wait_behind(BATCH_BUSY_REQUESTS_MIN - 1, slow).await, Duration::ZERO);
+        assert_eq!(wait_behind(BATCH_BUSY_REQUESTS_MIN, slow).await, BATCH_BUSY_WAIT_MAX);
+        assert_eq!(wait_behind(BATCH_BUSY_REQUESTS_MIN, Duration::ZERO).await, Duration::ZERO);
     }
 }

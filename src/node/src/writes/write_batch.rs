@@ -177,7 +177,7 @@ impl Writer {
             if let Some(execution) = execution
                 && let Some(writer) = self.this.upgrade()
             {
-                task::spawn(writer.execute_batch(execution));
+                task::spawn_with(|| writer.execute_batch(execution));
             }
             let result = completion.wait().await;
             let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
@@ -235,12 +235,6 @@ impl Writer {
         batch: Batch,
         deadline: Instant,
     ) -> Forwarded<Replies> {
-        // Clean-up skips the group commit delay: no client sent it, and the next write to its keys is
-        // blocked until it is queued.
-        if !batch.is_cleanup() {
-            self.arrivals.fetch_add(1, Ordering::Relaxed);
-            self.gather().await;
-        }
         let newest_epoch = batch.namespaces.as_slice().iter().map(|(_, changed_at)| *changed_at).max();
         let replies = self.propose_local(group, batch, deadline).await?;
         if mismatch_of(&replies).is_some() {
