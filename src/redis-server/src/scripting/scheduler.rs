@@ -23,13 +23,13 @@ use quorate_common::error::{Error, ErrorKind};
 use quorate_node::deadline::Deadline;
 use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_state::command::Condition;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::forward::Delegator;
 use super::overlay::{Actor, Overlay};
 use super::queues::{Pushed, Queues, SharedKey, Waiting};
-use super::thread_pool::{Owner, WorkerError, WorkerPool};
+use super::thread_pool::{Owner, ThreadShare, WorkerError, WorkerPool};
 use super::{execute, forward};
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
@@ -93,7 +93,7 @@ enum Contention {
 
 /// The script scheduler and script cache of a node.
 pub(crate) struct ScriptScheduler {
-    threads: WorkerPool,
+    threads: Arc<WorkerPool>,
     /// The bytes of writes that wait for their commit.
     results: PermitShares<Owner>,
     cache: Mutex<ScriptCache>,
@@ -119,7 +119,7 @@ struct ScriptCache {
 impl ScriptScheduler {
     pub(crate) fn new(plan: &MemoryPlan) -> Self {
         Self {
-            threads: WorkerPool::default(),
+            threads: Arc::default(),
             results: PermitShares::new(SCRIPT_RESULTS_BYTES_MAX),
             cache: Mutex::default(),
             cache_bytes_max: plan.script_cache_bytes as usize,
@@ -167,19 +167,19 @@ impl ScriptScheduler {
         deadline: Instant,
         work: impl FnOnce() -> Result<T, Value> + Send + 'static,
     ) -> Result<T, Value> {
-        self.on_reserved_worker(node, owner, deadline, work).await.map(|(result, _)| result)
+        self.on_reserved_worker(node, owner, deadline, |_| work()).await
     }
 
-    /// Like [`Self::on_worker`], but the owner's next work cannot use the thread until the permit is dropped.
+    /// Like [`Self::on_worker`], but the work may keep its share of the threads.
     async fn on_reserved_worker<T: Send + 'static>(
         &self,
         node: &ClusterNode,
         owner: Owner,
         deadline: Instant,
-        work: impl FnOnce() -> Result<T, Value> + Send + 'static,
-    ) -> Result<(T, OwnedSemaphorePermit), Value> {
+        work: impl FnOnce(&mut Option<ThreadShare>) -> Result<T, Value> + Send + 'static,
+    ) -> Result<T, Value> {
         match self.threads.run(owner, deadline, work).await {
-            Ok((result, thread)) => Ok((result?, thread)),
+            Ok(result) => result,
             Err(WorkerError::Panicked) => Err(panicked()),
             Err(WorkerError::TimedOut) => Err(timed_out()),
             Err(WorkerError::NoThreads) => {
@@ -428,13 +428,18 @@ impl OptimisticWork for ScriptBatch<'_> {
         let run_by = overlay.deadline();
         let user = jobs[0].actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default();
         let owner = Owner { user, is_long };
-        let executed = scheduler
-            .on_reserved_worker(node, owner.clone(), run_by, move || execute::batch(&batch, overlay));
-        let ((mut overlay, results), thread) = executed.await?;
-        // While the result waits for memory, its thread builds no other. With latches it must not wait,
+        // While a large result waits for memory, its thread builds no other. With latches it must not wait,
         // because the earlier results may need those keys.
+        let may_wait = optimistic.latches.is_none();
+        let executed = scheduler.on_reserved_worker(node, owner.clone(), run_by, move |thread| {
+            let (overlay, results) = execute::batch(&batch, overlay)?;
+            let thread =
+                thread.take_if(|_| may_wait && overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX);
+            Ok((overlay, results, thread))
+        });
+        let (mut overlay, results, thread) = executed.await?;
         let mut _memory = None;
-        if overlay.written_bytes() > SCRIPT_SMALL_RESULT_BYTES_MAX && optimistic.latches.is_none() {
+        if thread.is_some() {
             let reserved = timeout_at(run_by, scheduler.results.acquire_many(owner, overlay.written_bytes()));
             _memory = Some(reserved.await.map_err(|_| timed_out())?);
         }

@@ -1,38 +1,52 @@
 //! The worker thread pool for scripts, which keeps them from blocking the async runtime.
 //!
+//! Each owner uses at most one thread per CPU, and its further work waits in a queue. A thread takes the next
+//! work from that queue without a turn of the event loop. Concurrent scripts therefore finish together, and
+//! their commits share a log entry.
+//!
 //! A panic fails only the task that caused it. The thread continues with the next task.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::thread::Builder;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use parking_lot::Mutex;
 use quorate_base::blocking::{self, cores};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::SCRIPT_THREADS_PER_CORE;
 use crate::session::Session;
-use crate::shares::PermitShares;
 
 /// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
 
-type ThreadWork = Box<dyn FnOnce() + Send>;
+/// Takes the share if the owner's next work must not begin yet.
+type Work = Box<dyn FnOnce(&mut Option<ThreadShare>) + Send>;
 
-/// The worker threads. They start on first use, and stop when the pool is dropped.
-#[derive(Debug)]
+/// The worker threads. They start on first use, and stop when the pool and its shares are dropped.
+#[derive(Default)]
 pub(super) struct WorkerPool {
-    queue: OnceLock<Sender<ThreadWork>>,
-    /// One thread per CPU for each owner. Further work waits here, so the queue is short.
-    shares: PermitShares<Owner>,
+    /// `None` if no thread could be started.
+    threads: OnceLock<Option<Sender<(Work, ThreadShare)>>>,
+    /// Only the owners that hold a share have an entry.
+    owners: Mutex<BTreeMap<Owner, OwnerQueue>>,
 }
 
-impl Default for WorkerPool {
-    fn default() -> Self {
-        Self { queue: OnceLock::new(), shares: PermitShares::new(cores()) }
-    }
+#[derive(Default)]
+struct OwnerQueue {
+    shares: usize,
+    /// Each work has its deadline.
+    waiting: VecDeque<(Instant, Work)>,
+}
+
+/// An owner's right to use one thread. When it is dropped, it passes to the owner's next work.
+pub(super) struct ThreadShare {
+    pool: Arc<WorkerPool>,
+    owner: Owner,
 }
 
 /// The clients that have one share of the pool in common.
@@ -60,52 +74,144 @@ pub(super) enum WorkerError {
 }
 
 impl WorkerPool {
-    /// Runs work on a thread. Also returns the owner's share of that thread, which the caller may keep for a
-    /// while.
+    /// Runs work on a thread. The work may take its share, and pass it to the caller.
     pub(super) async fn run<T: Send + 'static>(
-        &self,
+        self: &Arc<Self>,
         owner: Owner,
         deadline: Instant,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<(T, OwnedSemaphorePermit), WorkerError> {
-        let run = async {
-            let share = self.shares.acquire(owner).await;
-            let (done, result) = oneshot::channel();
-            let work = Box::new(move || {
-                if !done.is_closed() {
-                    drop(done.send((work(), share)));
-                }
-            });
-            if blocking::runs_inline() {
-                // A simulation has one thread, so its scripts cannot wait for a key that they have not
-                // declared.
-                blocking::spawn(work);
-            } else {
-                self.queue.get_or_init(spawn_workers).send(work).map_err(|_| WorkerError::NoThreads)?;
+        work: impl FnOnce(&mut Option<ThreadShare>) -> T + Send + 'static,
+    ) -> Result<T, WorkerError> {
+        if !blocking::runs_inline() && self.threads.get_or_init(spawn_workers).is_none() {
+            return Err(WorkerError::NoThreads);
+        }
+        let (done, result) = oneshot::channel();
+        let work: Work = Box::new(move |share| {
+            if !done.is_closed() {
+                drop(done.send(work(share)));
             }
-            result.await.map_err(|_| WorkerError::Panicked)
-        };
-        timeout_at(deadline, run).await.map_err(|_| WorkerError::TimedOut)?
+        });
+        if let Some(work) = self.admit(&owner, deadline, work) {
+            self.start(owner, work);
+        }
+        let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
+        result.map_err(
+            |_| if Instant::now() < deadline { WorkerError::Panicked } else { WorkerError::TimedOut },
+        )
     }
-}
 
-fn spawn_workers() -> Sender<ThreadWork> {
-    let (sender, receiver) = unbounded();
-    for _ in 0..SCRIPT_THREADS_PER_CORE * cores() {
-        if let Err(error) = spawn_worker(receiver.clone()) {
-            tracing::error!(%error, "failed to spawn a script worker thread");
+    /// Returns the work if it has got a share, and queues it if not.
+    fn admit(&self, owner: &Owner, deadline: Instant, work: Work) -> Option<Work> {
+        let mut owners = self.owners.lock();
+        let queue = owners.entry(owner.clone()).or_default();
+        if queue.shares < cores() {
+            queue.shares += 1;
+            return Some(work);
+        }
+        // Work that has timed out must not pile up behind a slow script.
+        let now = Instant::now();
+        while queue.waiting.pop_front_if(|(deadline, _)| *deadline < now).is_some() {}
+        queue.waiting.push_back((deadline, work));
+        None
+    }
+
+    fn start(self: &Arc<Self>, owner: Owner, work: Work) {
+        let share = ThreadShare { pool: self.clone(), owner };
+        match self.threads.get() {
+            // The threads end only after this sender is dropped.
+            Some(Some(threads)) => drop(threads.send((work, share))),
+            // A simulation has one thread, so its scripts cannot wait for a key that they have not declared.
+            _ => blocking::spawn(move || work(&mut Some(share))),
         }
     }
-    sender
 }
 
-fn spawn_worker(receiver: Receiver<ThreadWork>) -> io::Result<()> {
+impl ThreadShare {
+    fn next_work(&self) -> Option<Work> {
+        Some(self.pool.owners.lock().get_mut(&self.owner)?.waiting.pop_front()?.1)
+    }
+}
+
+impl Drop for ThreadShare {
+    fn drop(&mut self) {
+        let mut owners = self.pool.owners.lock();
+        let Some(queue) = owners.get_mut(&self.owner) else { return };
+        if let Some((_, work)) = queue.waiting.pop_front() {
+            drop(owners);
+            return self.pool.start(self.owner.clone(), work);
+        }
+        queue.shares -= 1;
+        if queue.shares == 0 {
+            owners.remove(&self.owner);
+        }
+    }
+}
+
+fn spawn_workers() -> Option<Sender<(Work, ThreadShare)>> {
+    let (sender, receiver) = unbounded();
+    let mut is_served = false;
+    for _ in 0..SCRIPT_THREADS_PER_CORE * cores() {
+        match spawn_worker(receiver.clone()) {
+            Ok(()) => is_served = true,
+            Err(error) => tracing::error!(%error, "failed to spawn a script worker thread"),
+        }
+    }
+    is_served.then_some(sender)
+}
+
+fn spawn_worker(receiver: Receiver<(Work, ThreadShare)>) -> io::Result<()> {
     Builder::new().name("script".to_owned()).stack_size(STACK_BYTES).spawn(move || {
-        while let Ok(work) = receiver.recv() {
-            // The work owns all the state that it changes, and a panic drops that state. The panic hook has
-            // logged and counted the panic.
-            drop(catch_unwind(AssertUnwindSafe(work)));
+        while let Ok((first, share)) = receiver.recv() {
+            let mut share = Some(share);
+            let mut next = Some(first);
+            while let Some(work) = next {
+                // The work owns all the state that it changes, and a panic drops that state. The panic hook
+                // has logged and counted the panic.
+                drop(catch_unwind(AssertUnwindSafe(|| work(&mut share))));
+                // Another owner's work that waits for a thread goes first.
+                next = share.as_ref().filter(|_| receiver.is_empty()).and_then(ThreadShare::next_work);
+            }
         }
     })?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    fn owner(user: &str) -> Owner {
+        Owner { user: user.to_owned(), is_long: false }
+    }
+
+    #[tokio::test]
+    async fn queued_work_waits_for_its_owners_share_and_then_needs_no_event_loop() {
+        let pool = Arc::new(WorkerPool::default());
+        let deadline = Instant::now() + LONG;
+        let kept = join_all((0..cores()).map(|_| pool.run(owner("a"), deadline, Option::take))).await;
+        let (done, finished) = mpsc::channel();
+        let mut queued = Vec::new();
+        for _ in 0..20 {
+            let done = done.clone();
+            let run = queued.push_mut(Box::pin(pool.run(owner("a"), deadline, move |_| done.send(()))));
+            assert!(run.now_or_never().is_none());
+        }
+        assert_eq!(
+            pool.run(owner("b"), deadline, |_| panic!("seeded")).await,
+            Err::<(), _>(WorkerError::Panicked)
+        );
+        assert!(finished.try_recv().is_err());
+        drop(kept);
+        // This blocks the only thread of the event loop.
+        for _ in &queued {
+            finished.recv_timeout(LONG).unwrap();
+        }
+    }
 }
