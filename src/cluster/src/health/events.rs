@@ -145,6 +145,7 @@ impl Events {
                 changes.next().await;
                 continue;
             }
+            let judged = reports.without_load();
             let Ok(ClusterView { groups, health, .. }) = status.cluster().await else { continue };
             let mut events = Vec::new();
             for group in groups {
@@ -154,10 +155,17 @@ impl Events {
             events.extend(self.new_verdict("The cluster is ", health.state, &health.reasons.join("; ")));
             self.publish(events).await;
             if health.state == HealthState::Available {
+                let news = async {
+                    while reports.without_load() == judged {
+                        tokio::select! {
+                            _ = own.changed() => {}
+                            _ = others.changed() => {}
+                        }
+                    }
+                };
                 tokio::select! {
                     _ = changes.within(EVENTS_IDLE_INTERVAL) => {}
-                    _ = own.changed() => {}
-                    _ = others.changed() => {}
+                    () = news => {}
                 }
             }
         }

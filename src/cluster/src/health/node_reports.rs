@@ -80,6 +80,19 @@ impl NodeReports {
         reports
     }
 
+    /// Returns the published reports of all nodes without their figures of load, which every write changes.
+    pub(crate) fn without_load(&self) -> Vec<NodeReport> {
+        let own = self.published.borrow().clone();
+        let mut reports: Vec<NodeReport> = self.of_peers().into_values().chain(own).collect();
+        for report in &mut reports {
+            report.group_bytes.clear();
+            for led in &mut report.led {
+                (led.operations, led.bytes) = (None, 0);
+            }
+        }
+        reports
+    }
+
     /// Background task that publishes each change of this node's report, and suspends the other background
     /// tasks once nothing has happened for [`IDLE_AFTER`].
     pub(crate) async fn run(self: Arc<Self>) {
