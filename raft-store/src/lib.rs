@@ -40,8 +40,8 @@ pub use log_store::{GroupLog, entry_id, from_stored};
 pub use runtime::Runtime;
 pub use state_machine::{
     ApplyObserver, CommitGuard, CopyGate, FrozenReader, GroupSnapshot, GroupSnapshotBuilder,
-    GroupStateMachine, Leaderships, LiveInstall, SharedMap, SnapshotPin, SnapshotPreloads, replay_offline,
-    snapshot_history, snapshot_meta, stored_meta,
+    GroupStateMachine, Leaderships, LiveInstall, META_GROUP, SharedMap, SnapshotPin, SnapshotPreloads,
+    replay_offline, snapshot_history, snapshot_meta, stored_meta,
 };
 pub use types::*;
 

@@ -62,7 +62,7 @@ pub type SharedMap = Arc<RwLock<TtlMap>>;
 pub type GroupSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, StoredSnapshot>;
 
 /// The meta group, which owns every slot from the start and stores the cluster metadata.
-pub(crate) const META_GROUP: GroupId = 0;
+pub const META_GROUP: GroupId = 0;
 
 /// An observer of everything that is applied. It runs in the task that applies entries, so it must be quick
 /// and must not block.

@@ -9,9 +9,10 @@ use quorate_base::{GroupId, NodeId};
 use quorate_state::command::Condition;
 use quorate_state::map::{ChangeKind, ChangeRecord, KeyEvent, Position, TtlMap};
 use raft_store::types::{LeaderId, LogId};
-use raft_store::{ApplyObserver, CopyGate};
+use raft_store::{ApplyObserver, CopyGate, META_GROUP};
 use tokio::sync::{Notify, watch};
 
+use crate::commit_demand::CommitDemand;
 use crate::digests::Checks;
 use crate::eviction::Evictor;
 use crate::group_time::GroupClock;
@@ -35,6 +36,7 @@ pub(crate) struct AppliedState {
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeyTable,
     pub(crate) checks: Checks,
+    pub(crate) commit_demand: CommitDemand,
     copy_gate: Arc<CopyGate>,
     /// The size of the map, which can be read while the map is locked.
     pub(crate) map_bytes: AtomicU64,
@@ -72,6 +74,7 @@ impl AppliedState {
             changes: ChangeBuffer::new(deps.changes.clone()),
             blocked_keys: BlockedKeyTable::default(),
             checks: Checks::default(),
+            commit_demand: CommitDemand::default(),
             copy_gate: deps.copy_gate.clone(),
             map_bytes: AtomicU64::new(0),
             own_first_entry: Mutex::new(None),
@@ -91,6 +94,11 @@ impl AppliedState {
     /// Returns the index of the first entry of this node's leadership `leader`, if it has been applied.
     pub(crate) fn first_index_of(&self, leader: LeaderId) -> Option<u64> {
         self.own_first_entry.lock().filter(|first| first.leader_id == leader).map(|first| first.index)
+    }
+
+    /// Returns whether this replica should learn of each commit without waiting for the next append.
+    pub(crate) fn awaits_commits(&self) -> bool {
+        self.commit_demand.is_active() || self.group == META_GROUP || self.key_events.is_enabled()
     }
 
     pub(crate) fn time_ms(&self) -> u64 {

@@ -24,6 +24,7 @@
 
 mod apply_observer;
 mod catch_up;
+mod commit_demand;
 mod compaction;
 mod digests;
 mod election;

@@ -78,10 +78,12 @@ pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
 pub const UNREPORTED_READS_MAX: usize = 4096;
 /// Maximum number of one group's append requests in flight to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
-/// Maximum time after an append request for which a new commit index is delayed, to be piggybacked on further
-/// entries.
+/// Maximum time after an append request for which a new commit index waits for further entries, if the
+/// follower awaits commits.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
-/// Maximum bytes of entries in one append request for which the commit index may wait. A follower applies
+/// How long a follower awaits commits after a stale read. Watches read at least once a second.
+pub const COMMIT_DEMAND_DURATION: Duration = Duration::from_secs(10);
+/// Maximum bytes of entries for which the commit index may wait. A follower applies
 /// this much in about a tenth of a millisecond.
 pub const COMMIT_DELAY_BYTES_MAX: usize = 16 << 10;
 /// How long a replica may take to respond to an append or a vote request, including its fsync.

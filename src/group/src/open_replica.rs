@@ -115,6 +115,7 @@ impl Group {
             applied: applied.clone(),
             quorum_loss: quorum_loss.clone(),
             submitted: log.submitted(),
+            heartbeat: Duration::from_millis(deps.raft.heartbeat_interval),
         };
         let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
             .await

@@ -119,10 +119,12 @@ fn steady_expiry_takes_at_most_12_entries_a_second() {
 fn key_expires_for_readers_before_it_is_removed() {
     let mut cluster = Cluster::start_with(1, 3, defaults);
     for at in 0..3 {
+        let leader = cluster.leader();
+        let leader = cluster.nodes[leader].node.clone();
         cluster.at(at, |node| async move {
             write(&node, expiring("key", 10)).await.unwrap();
             sleep(Duration::from_millis(15)).await;
-            assert_eq!(node.storage().replica(1).unwrap().status().view(false).keys, Some(1));
+            assert_eq!(leader.storage().replica(1).unwrap().status().view(false).keys, Some(1));
             assert_eq!(read(&node, "key", Consistency::Linearizable).await.unwrap(), None);
         });
     }

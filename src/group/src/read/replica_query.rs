@@ -178,6 +178,9 @@ impl Reads {
         if proof.is_some_and(|proof| !self.needs_no_round(proof)) {
             return Vec::new();
         }
+        if proof.is_none() {
+            self.leadership.applied.commit_demand.record_read();
+        }
         let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
         let map = self.leadership.map.read();
         if map.namespaces().epochs.latest() != namespace_epoch {
@@ -277,6 +280,7 @@ impl Reads {
 
     /// Executes a query against this replica's map, which may be stale.
     pub fn read_stale(&self, query: &GroupQuery<impl Borrow<Key>>) -> QueryResult {
+        self.leadership.applied.commit_demand.record_read();
         self.execute_query(&self.leadership.map.read(), query)
     }
 
@@ -302,6 +306,7 @@ impl Reads {
             }
             // A replica that has dropped its map to install a snapshot has no applied index.
             GroupQuery::Changes(request) => self.leadership.progress.index().map(|applied| {
+                self.leadership.applied.commit_demand.record_read();
                 QueryOutput::Changes(self.leadership.applied.changes.page(map, applied, request))
             }),
         };

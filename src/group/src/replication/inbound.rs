@@ -208,7 +208,10 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
                     if let Some(clock) = clock.filter(|_| !matches!(response, Err(AppendError::HigherVote(_)))) {
                         leadership.applied.clock.follow(&leader, clock);
                     }
-                    responder.send(wire::encode(|out| messages::put_append_response(out, &response)));
+                    responder.send(wire::encode(|out| {
+                        messages::put_append_response(out, &response);
+                        out.push(leadership.applied.awaits_commits().into());
+                    }));
                 }
                 Err(error) => tracing::debug!(%error, "append failed"),
             },

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::mem::replace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::backoff::until_back;
-use super::commit_piggyback;
+use super::commit_piggyback::CommitPiggyback;
 use crate::apply_observer::AppliedState;
 use crate::election::OwnCampaigns;
 use crate::election::stall::PreVoteFilter;
@@ -146,6 +147,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) quorum_loss: Arc<QuorumLoss>,
     /// The index of the newest entry in this replica's log.
     pub(crate) submitted: watch::Receiver<u64>,
+    pub(crate) heartbeat: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -153,7 +155,8 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
 
     async fn new_client(&mut self, target: NodeId, _node: &EmptyNode) -> GroupClient {
         let appends = self.appends.of(target);
-        GroupClient { network: Arc::new(self.clone()), target, appends, heartbeats: false }
+        let awaits_commits = watch::Sender::new(false);
+        GroupClient { network: Arc::new(self.clone()), target, appends, awaits_commits, heartbeats: false }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &EmptyNode) -> GroupClient {
@@ -167,6 +170,8 @@ pub(crate) struct GroupClient {
     network: Arc<GroupNetwork>,
     target: NodeId,
     appends: Arc<FollowerAppends>,
+    /// Whether the follower has reported that something waits for its commits.
+    awaits_commits: watch::Sender<bool>,
     /// Whether this client sends heartbeats, which must not wait for anything.
     heartbeats: bool,
 }
@@ -211,7 +216,10 @@ impl GroupClient {
             return Err(rpc_error(CallError::Lost("response timed out".into())));
         });
         self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
-        wire::decode(result?, messages::append_response).map_err(malformed)
+        let read = |input: &mut Decoder| Ok((messages::append_response(input)?, input.bool()?));
+        let (response, awaits_commits) = wire::decode(result?, read).map_err(malformed)?;
+        self.awaits_commits.send_if_modified(|known| replace(known, awaits_commits) != awaits_commits);
+        Ok(response)
     }
 
     /// Sends what the follower does not have of a snapshot, and waits until the follower has installed it.
@@ -254,7 +262,9 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     {
         let client = self.clone();
         let appends = self.appends.clone();
-        let responses = commit_piggyback::with_entries(input, self.network.submitted.clone())
+        let GroupNetwork { submitted, heartbeat, .. } = &*self.network;
+        let responses = CommitPiggyback::new(submitted.clone(), self.awaits_commits.subscribe(), *heartbeat)
+            .pace(input)
             .then(move |request| {
                 let appends = appends.clone();
                 async move { (appends.acquire(&request).await, request) }

@@ -1,0 +1,35 @@
+//! Whether anything on a follower waits for its commits. If not, the leader lets the commit index travel with
+//! the next entry or heartbeat. A linearizable read does not count, because its read index is a commit index.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::limits::COMMIT_DEMAND_DURATION;
+
+/// Tracks the stale reads of a replica, and the reads of its change feed, on which watches and tracking rely.
+#[derive(Debug, Default)]
+pub(crate) struct CommitDemand {
+    /// Reads only set this flag, so that they need neither the clock nor a lock.
+    was_read: AtomicBool,
+    until: Mutex<Option<Instant>>,
+}
+
+impl CommitDemand {
+    #[inline]
+    pub(crate) fn record_read(&self) {
+        if !self.was_read.load(Ordering::Relaxed) {
+            self.was_read.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether there was a read recently. Every append calls this, heartbeats included.
+    pub(crate) fn is_active(&self) -> bool {
+        let mut until = self.until.lock();
+        if self.was_read.swap(false, Ordering::Relaxed) {
+            *until = Some(Instant::now() + COMMIT_DEMAND_DURATION);
+        }
+        until.is_some_and(|until| Instant::now() < until)
+    }
+}
