@@ -35,7 +35,7 @@ mod runtime;
 mod state_machine;
 pub mod types;
 
-pub use log_store::{GroupLog, entry_id, from_stored};
+pub use log_store::{GroupLog, PublishedState, entry_id, from_stored};
 #[cfg(any(test, feature = "simulation"))]
 pub use runtime::Runtime;
 pub use state_machine::{

@@ -5,6 +5,7 @@
 //! on a blocking thread. Long reads are split into batches of [`READ_BYTES_MAX`].
 
 mod chunked_read;
+mod published;
 
 use std::fmt::Debug;
 use std::io;
@@ -23,6 +24,7 @@ use quorate_wal::{EntryId, LogBounds, LogEntry, SharedLog};
 use tokio::sync::watch;
 
 use self::chunked_read::batch_stream;
+pub use self::published::PublishedState;
 use crate::messages::{membership, put_membership, put_vote, vote};
 use crate::repair::CommandAddress;
 use crate::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
@@ -41,6 +43,7 @@ pub struct GroupLog {
     group: GroupId,
     /// The index of the last entry appended since this log was opened.
     submitted: watch::Sender<u64>,
+    published: Arc<PublishedState>,
     /// The commands that an operator has marked as skipped.
     skipped: Arc<[CommandAddress]>,
 }
@@ -48,7 +51,13 @@ pub struct GroupLog {
 impl GroupLog {
     /// Returns the log of `group`. It is empty if the group is new.
     pub fn new(log: &SharedLog, group: GroupId) -> Self {
-        Self { log: log.clone(), group, submitted: watch::Sender::default(), skipped: Arc::default() }
+        Self {
+            log: log.clone(),
+            group,
+            submitted: watch::Sender::default(),
+            published: Arc::default(),
+            skipped: Arc::default(),
+        }
     }
 
     /// Returns a log that replaces these commands with no-ops whenever their entries are read. So the state
@@ -62,6 +71,18 @@ impl GroupLog {
     /// is none. The entry can be read already, but may not be on disk yet.
     pub fn submitted(&self) -> watch::Receiver<u64> {
         self.submitted.subscribe()
+    }
+
+    /// Publishes the stored vote, and returns the state in which all later votes will appear. Must be called
+    /// before openraft gets this log.
+    ///
+    /// # Errors
+    /// If the log has failed, or the stored vote does not decode.
+    pub async fn publish(&mut self) -> io::Result<Arc<PublishedState>> {
+        if let Some(vote) = self.read_vote().await? {
+            self.published.publish_vote(vote.leader_id);
+        }
+        Ok(self.published.clone())
     }
 
     async fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<RaftEntry>> {
@@ -125,6 +146,10 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         );
         let mut bytes = Vec::new();
         put_vote(&mut bytes, vote);
+        quorate_base::mutant!(ConfirmAfterVote => if !vote.committed {
+            return self.log.save_vote(self.group, bytes.into()).await;
+        });
+        self.published.publish_vote(vote.leader_id);
         self.log.save_vote(self.group, bytes.into()).await
     }
 
@@ -147,6 +172,9 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         let mut deferred = true;
         let entries = entries.into_iter().inspect(|entry| {
             deferred &= matches!(&entry.payload, Payload::Normal(packed) if packed.defers_sync());
+            if matches!(entry.payload, Payload::Membership(_)) {
+                self.published.publish_membership(entry.log_id);
+            }
         });
         let entries: Vec<LogEntry> = entries.map(to_stored).collect();
         let last = entries.last().map(|entry| entry.id.index);

@@ -148,6 +148,7 @@ impl ClusterNode {
             appends: Arc::new(AppendTimes::new(&plan)),
             roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::new(KeyEventFeed::new(&plan)),
+            read_rounds: Arc::default(),
             key_stats: Arc::default(),
             changes: Arc::new(ChangeNotifier::new(&plan)),
             manual_repairs: Arc::new(identity.identity.repairs.clone()),

@@ -65,7 +65,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use propose::Batcher;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_base::codec::DecodeError;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_common::metrics::Histogram;
@@ -99,6 +99,7 @@ pub use propose::{Batch, LatchId, ProposeError, UsedNamespaces};
 pub use quotas::ReplicaQuotas;
 pub use read::follower::{ReadIndex, ReadIndexRequest};
 pub use read::replica_query::{GroupQuery, QueryOutput, QueryResult, ReadEpochs};
+pub use read::round::{ReadRounds, serve_votes};
 pub use read::{Follower, LeadershipProof, ReadIndexError, Reads};
 pub use replication::network::AppendTimes;
 #[cfg(feature = "simulation")]
@@ -141,6 +142,8 @@ pub struct GroupDeps {
     pub snapshot_throttle: Arc<SnapshotThrottle>,
     /// Append latencies of followers.
     pub appends: Arc<AppendTimes>,
+    /// Lets the read rounds of all groups share their queries.
+    pub read_rounds: Arc<ReadRounds>,
     /// Keyspace events, for delivery to subscribers.
     pub key_events: Arc<KeyEventFeed>,
     /// The recent accesses to keys.
@@ -269,7 +272,6 @@ impl Group {
             wire::SNAPSHOT_BEGIN
                 if self.leadership.rejects(&wire::decode(body.clone(), wire::Offer::read)?) => {}
             _ if self.leadership.divergence.has_diverged() => {}
-            wire::FOLLOWS => self.reads.serve_follows(wire::decode(body, Decoder::value)?, responder),
             _ if wire::is_snapshot(service) => self.snapshot_receiver.handle(service, body, responder)?,
             _ => self.inbound.handle(service, body, responder)?,
         }
@@ -344,6 +346,7 @@ impl Group {
 
     /// Stops the replica; its log and snapshots stay.
     pub async fn shutdown(&self) {
+        self.reads.published.withdraw();
         for task in &self.tasks {
             task.abort();
         }

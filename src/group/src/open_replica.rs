@@ -85,6 +85,7 @@ impl Group {
         };
         let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
         let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
+        let published = log.publish().await.with_context(|| format!("publishing the vote of group {id}"))?;
         let applied = AppliedState::new(id, deps);
         let mut machine = GroupStateMachine::new(id, deps.snapshots.clone(), applied.clone())
             .with_memory_limits(deps.copy_gate.clone(), deps.plan.recovery_batch_bytes);
@@ -173,7 +174,8 @@ impl Group {
             batcher.clone(),
             latches.clone(),
             leader_lease,
-            deps.snapshot_throttle.clone(),
+            published,
+            deps,
         ));
         if !keys_to_remove.is_empty() {
             let remove = remove_keys(leadership.clone(), batcher.clone(), keys_to_remove);

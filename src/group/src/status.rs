@@ -16,7 +16,7 @@ use raft_store::types::Payload;
 
 use crate::catch_up::CatchUps;
 use crate::leadership::divergence::Divergence;
-use crate::leadership::{Leadership, QuorumLoss, led_by};
+use crate::leadership::{Leadership, QuorumLoss, led_by, voters_of};
 use crate::limits::{HEALTHY_WITHIN, VOTER_ACKED_WITHIN};
 use crate::manual_repair::pending_deletes;
 use crate::replication::inbound::Inbound;
@@ -37,7 +37,7 @@ pub struct ReplicaStatus {
 impl ReplicaStatus {
     /// Returns the voters of the newest configuration.
     pub fn voters(&self) -> BTreeSet<NodeId> {
-        self.leadership.with_metrics(|metrics| metrics.membership_config.voter_ids().collect())
+        self.leadership.with_metrics(|metrics| voters_of(&metrics.membership_config).collect())
     }
 
     /// Returns openraft's metrics of the replica.
@@ -95,7 +95,7 @@ impl ReplicaStatus {
         let count = |metrics: &GroupMetrics| {
             let replication =
                 metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
-            let followers = metrics.membership_config.voter_ids().filter(|&node| node != self.node);
+            let followers = voters_of(&metrics.membership_config).filter(|&node| node != self.node);
             Some(followers.filter_map(|node| *replication.get(&node)?).filter(|id| id.index >= index).count())
         };
         let is_settled = |metrics: &GroupMetrics| count(metrics).is_none_or(|count| count >= at_least);
@@ -118,13 +118,12 @@ impl ReplicaStatus {
         } else {
             self.inbound.silence_of(leader)?.max(self.leadership.transport.unreachable_for(leader))
         };
-        let heartbeat = Duration::from_millis(self.leadership.raft.config().heartbeat_interval);
-        (silent < HEALTHY_WITHIN.max(3 * heartbeat)).then_some(leader)
+        (silent < HEALTHY_WITHIN.max(3 * self.leadership.heartbeat())).then_some(leader)
     }
 
     /// Returns the time since this leader sent the newest append that a quorum has acknowledged.
     pub(crate) fn quorum_ack_age(&self, metrics: &GroupMetrics) -> Option<Duration> {
-        if metrics.membership_config.voter_ids().count() == 1 {
+        if voters_of(&metrics.membership_config).nth(1).is_none() {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
@@ -190,7 +189,7 @@ impl ReplicaStatus {
     /// Returns the voters that acknowledged a heartbeat within `window`, including this leader.
     pub(crate) fn healthy_voters(&self, metrics: &GroupMetrics, window: Duration) -> BTreeSet<NodeId> {
         let healthy = |node: &NodeId| *node == self.node || self.acked_within(metrics, *node, window);
-        metrics.membership_config.voter_ids().filter(healthy).collect()
+        voters_of(&metrics.membership_config).filter(healthy).collect()
     }
 
     /// Returns the group's number, leader, members and number of slots.
@@ -203,7 +202,7 @@ impl ReplicaStatus {
             id: self.id,
             leader: self.live_leader(&metrics).filter(is_stored),
             term: Some(stored.term),
-            voters: metrics.membership_config.voter_ids().collect(),
+            voters: voters_of(&metrics.membership_config).collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),
             slots: self.leadership.map.read().owned().1.len() as u32,
             // The control plane adds what depends on the cluster metadata.

@@ -35,13 +35,14 @@ pub(crate) const SNAPSHOT_END: Service = 7;
 /// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
 pub(crate) const POLL: Service = 8;
 
-/// Confirms a read: does the voter follow this leader?
-pub(crate) const FOLLOWS: Service = 9;
-
-pub(crate) const RECOVER: Service = 10;
+pub(crate) const RECOVER: Service = 9;
 
 /// Precedes a leadership transfer: would the transferee campaign?
-pub(crate) const MAY_LEAD: Service = 11;
+pub(crate) const MAY_LEAD: Service = 10;
+
+/// Confirms reads: what are the votes of the receiver's replicas? It names several groups, so it has no
+/// group id prefix.
+pub const QUERY_VOTES: Service = 11;
 
 /// Returns whether a peer RPC service belongs to a group's Raft protocol.
 pub fn is_raft(service: Service) -> bool {

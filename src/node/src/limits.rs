@@ -66,6 +66,8 @@ pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 /// Maximum number of admin operations in the cluster's history.
 pub const OPERATIONS_KEPT_MAX: usize = 64;
+/// Maximum bytes of the queries that share one request to a leader. A larger query has a request of its own.
+pub const SHARED_QUERY_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of times that a batch of writes yields to collect more requests.
 pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 /// Maximum number of voters of the meta group. Further nodes are its learners.

@@ -5,12 +5,13 @@ use futures_util::FutureExt as _;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::{GroupId, task};
 use quorate_common::trace::RequestTrace;
-use quorate_group::{NeedsSnapshot, ReadIndexRequest, wire};
+use quorate_group::{NeedsSnapshot, serve_votes, wire};
 use quorate_net::transport::{CallOrigin, Responder, Service};
 use tokio::task::coop::unconstrained;
 use tracing::{Instrument as _, Span};
 
 use crate::deadline::deadline_in;
+use crate::reads::shared_reads;
 use crate::{Node, rpc};
 
 impl Node {
@@ -27,6 +28,10 @@ impl Node {
     ) -> Result<(), DecodeError> {
         match service {
             service if wire::is_raft(service) => self.serve_raft(service, body, responder)?,
+            wire::QUERY_VOTES => {
+                let reads_of = |group| Some(self.inner.storage.replicas.get(group)?.reads().clone());
+                responder.send(serve_votes(body, reads_of)?);
+            }
             rpc::WRITE => self.serve_write(from, body, responder)?,
             rpc::LATCH => {
                 let request = wire::decode(body, Decoder::value)?;
@@ -53,7 +58,14 @@ impl Node {
                 let requests = self.inner.requests.clone();
                 task::spawn(async move { responder.send(requests.views.serve_peer_view(id, request).await) });
             }
-            rpc::READ_INDEX => self.serve_read_indexes(wire::decode(body, Decoder::value)?, responder),
+            rpc::SHARED_READS => {
+                let groups = wire::decode(body, shared_reads::group_requests)?;
+                let requests = self.inner.requests.clone();
+                // A follower's request usually needs no waiting, and then no task either.
+                spawn_in_order(
+                    async move { responder.send(requests.reader.serve_shared_reads(&groups).await) },
+                );
+            }
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
             rpc::SCRIPT => self.serve_script(body, responder),
             rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),
@@ -161,14 +173,6 @@ impl Node {
     fn serve_pubsub_query(&self, request: Bytes, responder: Responder) {
         let Some(redis) = self.resp_bridge().redis() else { return responder.send(Bytes::new()) };
         task::spawn(async move { responder.send(redis.handle_query(request).await) });
-    }
-
-    fn serve_read_indexes(&self, groups: Vec<(GroupId, ReadIndexRequest)>, responder: Responder) {
-        let requests = self.inner.requests.clone();
-        task::spawn(async move {
-            let read_indexes = requests.reader.serve_read_indexes(groups).await;
-            responder.send(wire::encode(|out| put_value(out, &read_indexes)));
-        });
     }
 }
 

@@ -23,7 +23,7 @@ const fn case(mutant: Mutant, seed_limit: u64, profile: Profile) -> Case {
 }
 
 /// The mutants that the simulated workloads do not aim at. `.ci/suite` runs a scripted test for each.
-pub(super) const NOT_SIMULATED: [Mutant; 10] = [
+pub(super) const NOT_SIMULATED: [Mutant; 14] = [
     Mutant::TrustDryRuns,
     Mutant::DeliverOnArrival,
     Mutant::SkipSuspectedNode,
@@ -34,6 +34,10 @@ pub(super) const NOT_SIMULATED: [Mutant; 10] = [
     Mutant::BackupSkipsQuery,
     Mutant::RecoverFromLaggard,
     Mutant::AcceptLostNode,
+    Mutant::ConfirmAfterVote,
+    Mutant::ConfirmWhileClosed,
+    Mutant::ConfirmWithOldVoters,
+    Mutant::IgnoreAnnouncedCommit,
 ];
 
 /// One case for each of the other mutants.

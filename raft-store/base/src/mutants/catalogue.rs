@@ -197,6 +197,14 @@ catalogue! {
         "a group serves a request that was resolved with an older identity of its namespace",
     81 RemoveByHeartbeats "remove-by-heartbeats"
         "a voter is removed if a majority of the others responds to heartbeats, even with a stuck disk",
+    82 ConfirmAfterVote "confirm-after-vote"
+        "a replica still confirms its leader after it has voted for a candidate or for itself",
+    83 ConfirmWhileClosed "confirm-while-closed"
+        "a closed replica still confirms its leader, although its next instance may have voted",
+    84 ConfirmWithOldVoters "confirm-with-old-voters"
+        "a leader confirms a read with the voters from before a membership change that it has sent",
+    85 IgnoreAnnouncedCommit "ignore-announced-commit"
+        "a read index does not cover the commit index that the leader has sent to a follower",
 }
 
 impl Mutant {

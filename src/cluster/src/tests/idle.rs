@@ -43,7 +43,7 @@ fn frames_per_second(cluster: &mut Cluster) -> u64 {
     rate
 }
 
-fn expiring(name: &str, ttl_ms: u64) -> Command {
+pub(super) fn expiring(name: &str, ttl_ms: u64) -> Command {
     let Command::Set(set) = set(name, "value") else { unreachable!() };
     Command::Set(Set { expiry: Expiry::AfterMs(ttl_ms), ..set })
 }

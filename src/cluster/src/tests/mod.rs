@@ -11,6 +11,7 @@ mod fakes;
 mod fill_lease;
 mod follower_reads;
 mod forward_batching;
+mod frames;
 mod frozen_views;
 mod harness;
 mod idempotency;

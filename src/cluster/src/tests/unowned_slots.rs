@@ -29,7 +29,7 @@ async fn operation_count_includes_every_path() {
     let group = single.control().storage.replicas.get(single.node.group_of(&key("a")).unwrap()).unwrap();
     let before = group.operations();
     let query = GroupQuery::Keys(vec![(key("a"), ValuePart::Full)]);
-    group.reads().read_as_follower(&query, group.now_ms()).unwrap();
+    group.reads().read_confirmed(&query, group.now_ms()).unwrap();
     let _ = group.reads().read_stale(&query);
     super::harness::write(&single.node, super::harness::set("a", "v")).await.unwrap();
     assert_eq!(group.operations() - before, 3);

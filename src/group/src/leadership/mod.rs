@@ -16,7 +16,7 @@ use openraft::{Instant as _, ServerState};
 use quorate_base::NodeId;
 use quorate_net::transport::Transport;
 use raft_store::SharedMap;
-use raft_store::types::{LeaderId, TypeConfig, Vote};
+use raft_store::types::{LeaderId, StoredMembership, TypeConfig, Vote};
 
 use crate::apply_observer::{AppliedState, Progress};
 use crate::leadership::divergence::DivergenceCheck;
@@ -133,12 +133,16 @@ impl Leadership {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
+    pub(crate) fn heartbeat(&self) -> Duration {
+        Duration::from_millis(self.raft.config().heartbeat_interval)
+    }
+
     /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With
     /// one heartbeat in flight, this happens regularly once two round trips and an interval exceed the lease.
     pub(crate) async fn await_lease(&self) {
         let lease = self.lease();
         let round_trip = self.transport.longest_round_trip();
-        let age_max = 2 * (round_trip + Duration::from_millis(self.raft.config().heartbeat_interval));
+        let age_max = 2 * (round_trip + self.heartbeat());
         if self.acknowledged().is_some_and(|(_, age)| (lease..age_max).contains(&age)) {
             let is_valid =
                 |metrics: &GroupMetrics| metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < lease);
@@ -152,7 +156,7 @@ impl Leadership {
         self.with_metrics(|metrics| {
             let members = &metrics.membership_config;
             *members.log_id() <= metrics.local_committed
-                && members.voter_ids().any(|voter| voter == metrics.id)
+                && voters_of(members).any(|voter| voter == metrics.id)
         })
     }
 
@@ -178,6 +182,14 @@ impl Leadership {
 /// names it until another leader is elected.
 pub(crate) fn led_by(metrics: &GroupMetrics) -> Option<NodeId> {
     metrics.current_leader.filter(|&leader| leader != metrics.id || metrics.state == ServerState::Leader)
+}
+
+/// Returns the voters of both configurations, each once. openraft's `voter_ids` copies several sets for this,
+/// which costs as much as the rest of a read round.
+pub(crate) fn voters_of(membership: &StoredMembership) -> impl Iterator<Item = NodeId> {
+    let configs = membership.membership().get_joint_config();
+    let is_voter = |node: &NodeId| configs.iter().any(|voters| voters.contains(node));
+    membership.nodes().map(|(&node, _)| node).filter(is_voter)
 }
 
 pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {

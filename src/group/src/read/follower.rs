@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::{LeadershipProof, Reads};
 use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_WAIT_MAX};
 
-/// A follower's request for the read index of one group.
+/// Another node's request for the read index of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndexRequest {
     proof: LeadershipProof,
@@ -46,19 +46,23 @@ impl ReadIndex {
     }
 }
 
-impl Reads {
-    /// Creates a request to `leader` that serves the reads that began before this call.
-    pub async fn read_index_request(&self, leader: NodeId, is_lease: bool) -> ReadIndexRequest {
-        let proof = if is_lease {
-            LeadershipProof::Lease
-        } else {
-            let follower = timeout(READ_INDEX_WAIT_MAX, self.follows(leader)).await.ok().flatten();
-            follower.map_or(LeadershipProof::Quorum, LeadershipProof::Follower)
+impl ReadIndexRequest {
+    /// Creates a request to `leader` that serves the reads that began before this call. `replica` is this
+    /// node's replica of the group, if it has one.
+    pub fn new(replica: Option<&Reads>, leader: NodeId, is_lease: bool) -> Self {
+        let proof = match replica.and_then(|replica| replica.follows(leader)) {
+            _ if is_lease => LeadershipProof::Lease,
+            Some(follower) => LeadershipProof::Follower(follower),
+            None => LeadershipProof::Quorum,
         };
-        ReadIndexRequest { proof, read_positions: self.leadership.applied.evictor.take_unreported_reads() }
+        let read_positions =
+            replica.map(|replica| replica.leadership.applied.evictor.take_unreported_reads());
+        Self { proof, read_positions: read_positions.unwrap_or_default() }
     }
+}
 
-    /// Responds to a follower's request. Returns `None` if this replica cannot confirm its leadership in
+impl Reads {
+    /// Responds to another node's request. Returns `None` if this replica cannot confirm its leadership in
     /// time.
     pub async fn serve_read_index(self: &Arc<Self>, request: &ReadIndexRequest) -> Option<ReadIndex> {
         // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
@@ -76,7 +80,7 @@ impl Reads {
     }
 
     /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have
-    /// sent. The leader's own message may come up to [`crate::limits::COMMIT_DELAY_MAX`] later.
+    /// sent. The leader's own message may come a heartbeat later.
     pub fn learn_commit(&self, read_index: &ReadIndex) {
         let committed = read_index.log_id();
         let LeaderId { term, node_id } = committed.leader_id;

@@ -1,10 +1,8 @@
 //! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Rounds** (Raft dissertation, section 6.4). A round proves that a majority had not voted for a later
-//! leader at the time of the read. The leader asks the voters which leader they follow, and each replica
-//! reports its state from after the client's request. All therefore query their Raft core, because openraft's
-//! metrics may be stale. Once the entries of earlier terms are applied, the leader's commit index then covers
-//! every write acknowledged before the read.
+//! **Rounds** (Raft dissertation, section 6.4). The leader asks voters for their votes, until it has a
+//! majority that has voted for no later leader. Nothing here wakes openraft or relies on a clock:
+//! `docs/design/reads.md` has the safety argument.
 //!
 //! One round serves every read of a [batch](quorate_common::batching). A read never joins a round in flight,
 //! because a write that precedes the read may be newer than that round's index. It starts another one.
@@ -15,8 +13,10 @@
 
 pub(crate) mod follower;
 pub(crate) mod replica_query;
+pub(crate) mod round;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,26 +25,26 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
-use openraft::{RaftState, ServerState};
-use quorate_base::codec::{Decoder, put_value};
-use quorate_base::{NodeId, mutant, task};
-use quorate_common::batching::{Batches, Execution};
+use parking_lot::Mutex;
+use quorate_base::{NodeId, mutant};
+use quorate_common::batching::Batches;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
-use quorate_net::transport::{Lane, Responder};
 use quorate_util::clock::boot_ms;
-use raft_store::types::{LeaderId, TypeConfig};
+use raft_store::PublishedState;
+use raft_store::types::{LeaderId, StoredMembership};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use self::round::{ReadRounds, Round, VoteQueries};
 use crate::latch::ReplicaLatches;
-use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership};
+use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership, voters_of};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
-use crate::limits::{QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
+use crate::limits::{HEDGE_DELAY_DIVISOR, QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
 use crate::snapshot::throttle::SnapshotThrottle;
 use crate::status::ReplicaStatus;
-use crate::{Raft, wire};
+use crate::{GroupDeps, GroupMetrics, Raft};
 
 /// The reason why no read index could be obtained. Nothing was read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +82,11 @@ pub struct Reads {
     status: Arc<ReplicaStatus>,
     latches: Arc<ReplicaLatches>,
     /// The reads that wait for a round to begin, by whether a lease is sufficient for them.
-    rounds: Batches<bool, ReadIndexResult>,
+    batches: Batches<bool, ReadIndexResult>,
+    rounds: Arc<ReadRounds>,
+    pub(crate) published: Arc<PublishedState>,
+    /// The majority that confirmed the last round. The next round asks these voters first.
+    quickest: Mutex<BTreeSet<NodeId>>,
     leader_lease: LeaderLease,
     snapshot_throttle: Arc<SnapshotThrottle>,
     /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
@@ -104,18 +108,22 @@ impl Reads {
         batcher: Batcher,
         latches: Arc<ReplicaLatches>,
         leader_lease: LeaderLease,
-        snapshot_throttle: Arc<SnapshotThrottle>,
+        published: Arc<PublishedState>,
+        deps: &GroupDeps,
     ) -> Self {
         let leadership = status.leadership.clone();
         Self {
             node: status.node,
-            rounds: Batches::default(),
+            batches: Batches::default(),
+            rounds: deps.read_rounds.clone(),
+            published,
+            quickest: Mutex::default(),
             leadership,
             batcher,
             status,
             latches,
             leader_lease,
-            snapshot_throttle,
+            snapshot_throttle: deps.snapshot_throttle.clone(),
             fresh_at: AtomicU64::new(0),
             missed_read_index: AtomicU64::new(0),
             refreshing: AtomicBool::new(false),
@@ -141,6 +149,12 @@ impl Reads {
     /// [`ReadIndexError::NotLeader`] if this replica does not lead the group, and
     /// [`ReadIndexError::NoQuorum`] if no quorum confirms it.
     pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
+        let transport = self.leadership.transport.clone();
+        let queries = VoteQueries::new(transport, self.leadership.lease(), vec![self.status.id]);
+        self.read_index_by(lease, &queries).await
+    }
+
+    async fn read_index_by(&self, lease: bool, queries: &VoteQueries) -> ReadIndexResult {
         self.read_index_requests.fetch_add(1, Ordering::Relaxed);
         self.batcher.async_writes.await_settled().await;
         #[cfg(feature = "mutants")]
@@ -149,41 +163,86 @@ impl Reads {
         {
             return Ok(index);
         }
-        if lease { self.renew_lease().await } else { self.ask_voters().await }
+        if lease { Box::pin(self.renew_lease()).await } else { self.ask_voters(queries).await }
     }
 
-    async fn ask_voters(&self) -> ReadIndexResult {
-        let leader = self.established().await?;
-        let own = self.leader_view().await.filter(|own| own.leads && own.leader == leader);
-        let own = own.ok_or(ReadIndexError::NotLeader(None))?;
-        let transport = &self.leadership.transport;
-        let body = wire::body(self.status.id, |out| put_value(out, &self.node));
-        let ask = async |node: NodeId| {
-            let response =
-                transport.call(node, Lane::Control, wire::FOLLOWS, body.clone(), self.leadership.lease());
-            wire::decode(response.await.ok()?, Decoder::value::<Option<Follower>>).ok()?
+    /// Asks the voters that were quickest last time, and the others if those fail or are slow.
+    async fn ask_voters(&self, queries: &VoteQueries) -> ReadIndexResult {
+        let own = self.leader_view().await?;
+        let voters = own.membership.membership().get_joint_config();
+        let confirm = |node| async move {
+            (queries.vote(node, self.status.id).await == Some(own.leader)).then_some(node)
         };
-        let others: BTreeSet<NodeId> =
-            own.voters.iter().flatten().copied().filter(|node| *node != self.node).collect();
-        let mut responses: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-        let mut confirmed = BTreeSet::from([self.node]);
-        while !is_majority(&confirmed, &own.voters) {
-            match responses.next().await {
-                Some(Some(follower)) if follower.term == leader.term => drop(confirmed.insert(follower.node)),
-                Some(_) => {}
-                None => return Err(ReadIndexError::NoQuorum(format!("only nodes {confirmed:?} follow it"))),
+        let mut responses = FuturesUnordered::new();
+        let mut unasked = Vec::new();
+        for node in voters_of(&own.membership).filter(|&node| node != self.node) {
+            if self.quickest.lock().contains(&node) {
+                responses.push(confirm(node));
+            } else {
+                unasked.push(node);
             }
         }
-        Ok(own.committed.unwrap_or(0))
+        let mut hedge = pin!(sleep(self.hedge_delay(&unasked)));
+        let mut confirmed = BTreeSet::from([self.node]);
+        while !is_majority(&confirmed, voters) {
+            let response = tokio::select! {
+                biased;
+                response = responses.next() => response.flatten(),
+                () = &mut hedge, if !unasked.is_empty() => None,
+            };
+            match response {
+                Some(node) => drop(confirmed.insert(node)),
+                None if unasked.is_empty() && responses.is_empty() => {
+                    return Err(ReadIndexError::NoQuorum(format!("only nodes {confirmed:?} follow it")));
+                }
+                None => responses.extend(unasked.drain(..).map(confirm)),
+            }
+        }
+        *self.quickest.lock() = confirmed;
+        Ok(own.index)
     }
 
-    /// Tells `leader` whether this replica follows it.
-    pub(crate) fn serve_follows(self: &Arc<Self>, leader: NodeId, responder: Responder) {
-        let reads = self.clone();
-        task::spawn(async move {
-            let follower = reads.follows(leader).await;
-            responder.send(wire::encode(|out| put_value(out, &follower)));
-        });
+    /// Returns how long a round waits before it asks these voters too (Dean and Barroso, "The Tail at Scale",
+    /// 2013). The round trips of the voters that were asked do not count, or a slow one would stay in use.
+    fn hedge_delay(&self, unasked: &[NodeId]) -> Duration {
+        let round_trips = unasked.iter().map(|&node| self.leadership.transport.round_trip(node));
+        self.leadership.heartbeat() / HEDGE_DELAY_DIVISOR + round_trips.min().unwrap_or_default()
+    }
+
+    /// Returns the leadership, the voters and the read index, as of a moment after the call.
+    async fn leader_view(&self) -> Result<LeaderView, ReadIndexError> {
+        loop {
+            let leader = self.established().await?;
+            let view = self.leadership.with_metrics(|metrics| self.view_from(metrics, leader));
+            if self.published.vote() != Some(leader) {
+                return Err(ReadIndexError::NotLeader(None));
+            }
+            if let Some(view) = view {
+                return Ok(view);
+            }
+            let is_settled = |metrics: &GroupMetrics| {
+                own_leadership(metrics) != Ok(leader) || self.view_from(metrics, leader).is_some()
+            };
+            let wait = self.leadership.raft.wait(Some(READ_ATTEMPT_MAX));
+            Box::pin(wait.metrics(is_settled, "the newest membership"))
+                .await
+                .map_err(|error| ReadIndexError::NoQuorum(error.to_string()))?;
+        }
+    }
+
+    /// Returns `None` unless `metrics` show this leadership and the last membership that it has appended. The
+    /// memberships of earlier leaders are in all metrics that show it.
+    pub(crate) fn view_from(&self, metrics: &GroupMetrics, leader: LeaderId) -> Option<LeaderView> {
+        let appended = self.published.membership().filter(|entry| entry.leader_id == leader);
+        if own_leadership(metrics) != Ok(leader) || *metrics.membership_config.log_id() < appended {
+            return None;
+        }
+        // The metrics may lack a commit that a client has seen here or at a follower.
+        let known = metrics.local_committed.map(|entry| entry.index).max(self.leadership.progress.index());
+        let membership = metrics.membership_config.clone();
+        mutant!(IgnoreAnnouncedCommit => return Some(LeaderView { leader, membership, index: known? }));
+        let index = known.unwrap_or(0).max(self.leader_lease.demand.announced_commit());
+        Some(LeaderView { leader, membership, index })
     }
 
     async fn renew_lease(&self) -> ReadIndexResult {
@@ -303,9 +362,9 @@ impl Reads {
         }
         let requested_at = Instant::now();
         let ((), round, execution) =
-            self.rounds.join(deadline, |lease| *lease == is_lease, |lease| *lease = is_lease);
+            self.batches.join(deadline, |lease| *lease == is_lease, |lease| *lease = is_lease);
         if let Some(execution) = execution {
-            task::spawn(self.clone().run_round(execution));
+            self.rounds.start(Round { reads: self.clone(), execution });
         }
         let index = round.wait().await.cloned().unwrap_or_else(|| Err(stopping()))?;
         trace::record(|stats| {
@@ -332,22 +391,22 @@ impl Reads {
         self.leadership.with_metrics(is_alone) && self.batcher.async_writes.is_settled()
     }
 
-    async fn run_round(self: Arc<Self>, mut execution: Execution<bool, ReadIndexResult>) {
-        execution.gather().await;
-        let (is_lease, deadline) = if mutant!(JoinRunningRound) {
-            (execution.inspect(|is_lease| *is_lease), Instant::now() + READ_ATTEMPT_MAX)
-        } else {
-            execution.close()
-        };
+    /// Runs a round that began at `started_ms` (boot clock), and waits until its index is applied.
+    async fn run_round(
+        &self,
+        is_lease: bool,
+        queries: &VoteQueries,
+        started_ms: u64,
+        deadline: Instant,
+    ) -> ReadIndexResult {
         let round = async {
             let started = Instant::now();
-            let started_ms = boot_ms();
-            let index = self.read_index(is_lease).await?;
+            let index = self.read_index_by(is_lease, queries).await?;
             self.snapshot_throttle.record_latency(started.elapsed());
             self.caught_up(index, started_ms).await?;
             self.established().await.map(|_| index)
         };
-        execution.complete(self.within(deadline, round).await);
+        self.within(deadline, round).await
     }
 
     /// Ends an attempt at the deadline or after [`READ_ATTEMPT_MAX`], because the group may have another
@@ -363,31 +422,29 @@ impl Reads {
         result.unwrap_or_else(|_| Err(ReadIndexError::NoQuorum("the read timed out".into())))
     }
 
-    /// Returns this replica as a follower of `leader`, as of a moment after the call. Returns `None` if it
-    /// does not follow that node.
-    pub(crate) async fn follows(&self, leader: NodeId) -> Option<Follower> {
-        let own = self.leader_view().await?;
-        (own.leader.node_id == leader).then_some(Follower { node: self.node, term: own.leader.term })
+    /// Returns the leader or candidate of this replica's newest vote, unless the replica is out of service.
+    fn vote(&self) -> Option<LeaderId> {
+        self.published.vote().filter(|_| !self.leadership.divergence.has_diverged())
+    }
+
+    /// Returns this replica as a follower of `leader`, or `None` if it does not follow that node.
+    pub(crate) fn follows(&self, leader: NodeId) -> Option<Follower> {
+        let vote = self.vote().filter(|vote| vote.node_id == leader)?;
+        Some(Follower { node: self.node, term: vote.term })
     }
 
     /// Returns whether this replica and `follower` form a majority that confirms this replica's leadership.
-    /// If so, waits until the commit index is applied.
+    /// If so, waits until the read index is applied.
     async fn confirm_with_follower(&self, follower: Follower) -> Result<bool, ReadIndexError> {
         self.batcher.async_writes.await_settled().await;
-        let leader = LeaderId { term: follower.term, node_id: self.node };
-        let Some(own) = self.leader_view().await else { return Ok(false) };
-        let leads = own.leads
-            && own.leader == leader
-            && is_majority(&BTreeSet::from([self.node, follower.node]), &own.voters)
-            && self.leadership.applied.clock.leads(&leader);
-        let Some(index) = own.committed.filter(|_| leads) else { return Ok(false) };
+        let own = self.leader_view().await?;
+        let voters = own.membership.membership().get_joint_config();
+        if own.leader.term != follower.term || !is_majority(&[self.node, follower.node].into(), voters) {
+            return Ok(false);
+        }
         // The follower's message may have been delayed, so it says nothing about this replica's staleness.
-        self.applied(index).await?;
+        self.applied(own.index).await?;
         self.established().await.map(|_| true)
-    }
-
-    async fn leader_view(&self) -> Option<LeaderView> {
-        self.leadership.raft.with_raft_state(LeaderView::of).await.ok()
     }
 }
 
@@ -421,24 +478,11 @@ pub struct Follower {
     pub term: u64,
 }
 
-/// A replica's view of its leader and voters, read from its Raft core.
+/// What a leader needs to confirm a read.
 #[derive(Debug)]
-struct LeaderView {
-    /// The leader this replica follows, or the candidate it voted for last.
+pub(crate) struct LeaderView {
     leader: LeaderId,
-    leads: bool,
-    /// The voters: one set, or two during joint consensus.
-    voters: Vec<BTreeSet<NodeId>>,
-    /// The last index known to be committed. Other replicas may have applied as much, and show it in
-    /// their reads.
-    committed: Option<u64>,
-}
-
-impl LeaderView {
-    fn of(state: &RaftState<TypeConfig>) -> Self {
-        let voters = state.membership_state.effective().membership().get_joint_config().clone();
-        let leads = state.server_state == ServerState::Leader;
-        let committed = state.local_committed().map(|id| id.index);
-        Self { leader: state.vote_ref().leader_id, leads, voters, committed }
-    }
+    membership: Arc<StoredMembership>,
+    /// Covers every entry that a client may have seen, at any replica.
+    pub(crate) index: u64,
 }

@@ -247,10 +247,10 @@ impl Reads {
         self.read_unless_due(&map, query, now_ms).map_or(ReadAttempt::NeedsTick, ReadAttempt::Ready)
     }
 
-    /// Executes a linearizable read on a follower that has applied a read index, with which the leader
-    /// reported the time `now_ms`. Returns `None` if the read must be forwarded: a key is locked or due, the
-    /// map was dropped to install a snapshot, or this replica no longer has the requested changes.
-    pub fn read_as_follower(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
+    /// Executes a linearizable read on a replica that has applied a read index, with which the leader
+    /// reported the time `now_ms`. Returns `None` if it needs [`Self::read`]: a key is locked or due, the map
+    /// was dropped to install a snapshot, or this replica no longer has the requested changes.
+    pub fn read_confirmed(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<QueryResult> {
         let map = self.leadership.map.read();
         if self.leadership.progress.index().is_none() || undecided_since(&map, query, now_ms).is_some() {
             return None;

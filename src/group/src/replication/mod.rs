@@ -6,7 +6,10 @@
 //!   and too long for one that is back. Quorate uses an exponential backoff that ends when the node is back
 //!   (`backoff_ends_when_the_node_is_back`).
 //! - openraft sends every new commit index in its own request, so two thirds of follower wake-ups carry no
-//!   entries. Quorate piggybacks the index on the next entries (`commit_index_without_entries_is_delayed`).
+//!   entries. Quorate piggybacks the index on the next entries or the next heartbeat
+//!   (`commit_index_without_entries_is_delayed`).
+//! - openraft confirms a read in its core, with a heartbeat to every voter. Quorate asks a majority for the
+//!   votes that their logs have published (the group's read tests).
 //! - openraft sends the commit index only in appends, so a follower read would wait for the next append.
 //!   Quorate passes the read index to the follower's Raft as a heartbeat
 //!   (`follower_applies_a_read_index_without_another_append`).

@@ -101,8 +101,8 @@ async fn no_kind_of_read_reports_an_overdue_key() {
     rig.converged(&VOTERS).await;
     let compare = GroupQuery::Compare(vec![(key("key"), Condition::Present)]);
     for query in [one_key("key"), compare, GroupQuery::Count(Vec::new())] {
-        assert!(rig.at(1).reads().read_as_follower(&query, deadline - 1).is_some(), "{query:?}");
-        assert_eq!(rig.at(1).reads().read_as_follower(&query, deadline), None, "{query:?}");
+        assert!(rig.at(1).reads().read_confirmed(&query, deadline - 1).is_some(), "{query:?}");
+        assert_eq!(rig.at(1).reads().read_confirmed(&query, deadline), None, "{query:?}");
     }
 }
 
@@ -116,7 +116,7 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     rig.isolate(behind);
     let replica = rig.at(behind);
     let seen =
-        || replica.reads().read_as_follower(&one_key("key"), replica.now_ms()).map(|found| value(&found));
+        || replica.reads().read_confirmed(&one_key("key"), replica.now_ms()).map(|found| value(&found));
     assert!(matches!(seen(), Some(Some(_))), "the test ran too slowly to be conclusive");
     past(&replica, deadline).await;
     assert_eq!(seen(), None, "only a tick can expire the key");

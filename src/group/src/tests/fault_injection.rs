@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::harness::GROUP;
-use crate::{Group, SnapshotReceiver, wire};
+use crate::{Group, SnapshotReceiver, serve_votes, wire};
 
 /// One message that reached a node, as its handler saw it.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +84,10 @@ impl Handler for MessageFilter {
         let refused = (self.refuse.lock())(&seen);
         let group = self.group.read().clone().filter(|_| !refused);
         let Some(group) = group else { return };
+        if service == wire::QUERY_VOTES {
+            let votes = serve_votes(body, |_| Some(group.reads().clone())).unwrap();
+            return responder.send(votes);
+        }
         let mut input = Decoder::new(body);
         assert_eq!(input.u32().unwrap(), GROUP);
         let body = input.take(input.remaining()).unwrap();

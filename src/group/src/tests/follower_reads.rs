@@ -9,7 +9,7 @@ use quorate_state::map::Lookup;
 
 use super::harness::*;
 use super::helpers::*;
-use crate::{Group, ReadIndex, wire};
+use crate::{Group, ReadIndex, ReadIndexRequest, wire};
 
 /// Returns a group in which every replica has "key", its leader, and a follower.
 async fn start() -> (TestGroup, NodeId, NodeId) {
@@ -25,7 +25,7 @@ async fn start() -> (TestGroup, NodeId, NodeId) {
 async fn read_index(rig: &TestGroup, leader: NodeId, follower: NodeId) -> ReadIndex {
     soon(async {
         loop {
-            let request = rig.at(follower).reads().read_index_request(leader, false).await;
+            let request = ReadIndexRequest::new(Some(rig.at(follower).reads()), leader, false);
             if let Some(read_index) = rig.at(leader).reads().serve_read_index(&request).await {
                 return read_index;
             }
@@ -77,11 +77,8 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
     let found = replica.reads().read_stale(&one_key("key")).into_lookups().next();
     let Some(Lookup::Hit(entry)) = found else { panic!("{found:?}") };
     let deadline = entry.deadline.unwrap();
-    assert_eq!(
-        replica.reads().read_as_follower(&one_key("key"), deadline - 1).unwrap().time_ms,
-        deadline - 1
-    );
-    assert_eq!(replica.reads().read_as_follower(&one_key("key"), deadline), None);
+    assert_eq!(replica.reads().read_confirmed(&one_key("key"), deadline - 1).unwrap().time_ms, deadline - 1);
+    assert_eq!(replica.reads().read_confirmed(&one_key("key"), deadline), None);
 }
 
 /// A client may already have read the new value from the follower.
@@ -103,7 +100,7 @@ async fn lease_read_is_never_older_than_a_follower() {
 #[ignore = "slow: over a second of CPU time"]
 async fn leader_without_a_quorum_declines_a_read_index_at_once() {
     let (rig, leader, follower) = start().await;
-    let request = rig.at(follower).reads().read_index_request(leader, true).await;
+    let request = ReadIndexRequest::new(Some(rig.at(follower).reads()), leader, true);
     for other in rig.others(&[leader]) {
         rig.filter(other).drop_if(|seen| seen.service == wire::APPEND);
     }

@@ -313,6 +313,7 @@ impl Replica {
             appends,
             roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::default(),
+            read_rounds: Arc::default(),
             key_stats: Arc::default(),
             plan: Default::default(),
             copy_gate: Arc::default(),

@@ -80,10 +80,11 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
     rig.write(&VOTERS, set("key", "there")).await;
     rig.converged(&VOTERS).await;
     let follower = rig.others(&[leader, 4])[0];
-    let term = rig.at(follower).reads().follows(leader).await.expect("it follows").term;
+    let term = rig.at(follower).reads().follows(leader).expect("it follows").term;
     for node in VOTERS {
-        rig.filter(node)
-            .drop_if(|seen| matches!(seen.service, wire::APPEND | wire::FOLLOWS | wire::VOTE | wire::POLL));
+        rig.filter(node).drop_if(|seen| {
+            matches!(seen.service, wire::APPEND | wire::QUERY_VOTES | wire::VOTE | wire::POLL)
+        });
     }
     let fresh_at = rig.at(leader).reads.fresh_at.load(Ordering::Acquire);
     assert_eq!(value(&read_for(&rig, leader, follower, term).await.unwrap()).as_deref(), Some("there"));
@@ -107,12 +108,12 @@ async fn vote_for_another_candidate_voids_follower_confirmation() {
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&VOTERS).await;
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
-    let term = rig.at(one).reads().follows(leader).await.expect("it follows").term;
+    let term = rig.at(one).reads().follows(leader).expect("it follows").term;
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::POLL));
     }
     rig.grant(one, other, term + 1).await;
-    assert_eq!(rig.at(one).reads().follows(leader).await, None);
+    assert_eq!(rig.at(one).reads().follows(leader), None);
     rig.grant(leader, other, term + 1).await;
     let result = tokio::time::timeout(WHILE, read_for(&rig, leader, one, term)).await;
     assert!(!matches!(result, Ok(Ok(_))), "it has voted for node {other}: {result:?}");
@@ -134,7 +135,7 @@ async fn a_read_waits_until_its_index_is_applied() {
             "lease" => LeadershipProof::Lease,
             "quorum" => LeadershipProof::Quorum,
             _ => LeadershipProof::Follower(
-                rig.at(rig.others(&[id])[0]).reads().follows(id).await.expect("it follows"),
+                rig.at(rig.others(&[id])[0]).reads().follows(id).expect("it follows"),
             ),
         };
         let reader = leader.clone();
@@ -223,7 +224,7 @@ async fn concurrent_reads_share_one_round_trip_to_each_voter() {
     for found in soon(join_all(reads)).await {
         assert_eq!(value(&found.unwrap()).as_deref(), Some("there"));
     }
-    assert_eq!(rig.filter(one).seen(wire::FOLLOWS).len(), 1);
+    assert_eq!(rig.filter(one).seen(wire::QUERY_VOTES).len(), 1);
 }
 
 #[tokio::test]
@@ -233,7 +234,7 @@ async fn round_fails_if_the_voters_follow_another_leader() {
     rig.write(&VOTERS, set("key", "old")).await;
     rig.converged(&VOTERS).await;
     let [one, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
-    let term = rig.at(one).reads().follows(leader).await.expect("it follows").term;
+    let term = rig.at(one).reads().follows(leader).expect("it follows").term;
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| matches!(seen.service, wire::APPEND | wire::POLL));
     }
@@ -242,4 +243,65 @@ async fn round_fails_if_the_voters_follow_another_leader() {
     rig.grant(other, one, term + 2).await;
     let result = read(&rig.at(leader), "key", false).await;
     assert!(matches!(result, Err(ReadIndexError::NoQuorum(_))), "{result:?}");
+}
+
+/// Returns a group in which every replica has "key", its leader and its followers.
+async fn converged_group(nodes: u64) -> (TestGroup, NodeId, [NodeId; 2]) {
+    let rig = TestGroup::start(nodes, with_lease(10_000)).await;
+    let leader = rig.leader().await;
+    rig.write(&VOTERS, set("key", "old")).await;
+    rig.converged(&VOTERS).await;
+    let followers = rig.others(&[leader, 4]).try_into().expect("three voters");
+    (rig, leader, followers)
+}
+
+#[tokio::test]
+async fn candidate_no_longer_confirms_its_leader() {
+    let (rig, leader, [candidate, _]) = converged_group(3).await;
+    for node in VOTERS {
+        rig.filter(node).drop_if(|_| true);
+    }
+    let replica = rig.at(candidate);
+    assert!(replica.reads().follows(leader).is_some());
+    replica.inbound.election.campaign_if_unchanged(replica.status().metrics().vote).await.unwrap();
+    until("it has asked for a vote", || !rig.filter(leader).seen(wire::VOTE).is_empty()).await;
+    assert_eq!(replica.reads().follows(leader), None);
+}
+
+#[tokio::test]
+async fn replica_confirms_its_leader_only_while_it_is_open() {
+    let (mut rig, leader, [one, other]) = converged_group(3).await;
+    rig.restart(one).await;
+    rig.at(other).shutdown().await;
+    assert!(read(&rig.at(leader), "key", false).await.is_ok(), "the stored vote is published");
+    rig.at(one).shutdown().await;
+    let result = read(&rig.at(leader), "key", false).await;
+    assert!(matches!(result, Err(ReadIndexError::NoQuorum(_))), "{result:?}");
+}
+
+#[tokio::test]
+async fn lagging_metrics_do_not_hide_a_membership_change() {
+    let (rig, leader, _) = converged_group(4).await;
+    let replica = rig.at(leader);
+    let lagging = replica.status().metrics();
+    assert!(replica.reads().view_from(&lagging, lagging.vote.leader_id).is_some());
+    soon(replica.members().add_learner(4)).await.unwrap();
+    assert!(replica.reads().view_from(&lagging, lagging.vote.leader_id).is_none());
+    assert!(read(&replica, "key", false).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn lagging_metrics_do_not_hide_what_a_follower_has_applied() {
+    let (rig, leader, [follower, _]) = converged_group(3).await;
+    let replica = rig.at(leader);
+    let lagging = replica.status().metrics();
+    let paused = Paused::at(&replica);
+    let writer = replica.clone();
+    let write = tokio::spawn(async move { propose(&writer, set("key", "new")).await });
+    let at_follower = || value(&rig.at(follower).reads().read_stale(&one_key("key")));
+    until("the follower has applied the write", || at_follower().as_deref() == Some("new")).await;
+    let view = replica.reads().view_from(&lagging, lagging.vote.leader_id).unwrap();
+    assert!(Some(view.index) >= rig.at(follower).leadership.progress.index());
+    drop(paused);
+    soon(write).await.unwrap().unwrap();
 }

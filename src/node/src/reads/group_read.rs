@@ -16,8 +16,8 @@ use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 
-use super::follower_read::ReadIndexClient;
 use super::group_times::GroupTimes;
+use super::shared_reads::SharedReads;
 use super::stale_read::MonotonicReads;
 use crate::deadline::{left, millis_until};
 use crate::limits::{LEADER_CHECK_INTERVAL, READ_ATTEMPT_MAX};
@@ -32,7 +32,7 @@ use crate::rpc::{Declined, Forwarded, GroupRead, GroupResponse, ToRead};
 /// Executes reads.
 pub struct Reader {
     pub(crate) router: Arc<Router>,
-    pub(super) read_indexes: Arc<ReadIndexClient>,
+    pub(super) shared: Arc<SharedReads>,
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     pub(super) monotonic: MonotonicReads,
     pub(crate) revisions: KnownRevisions,
@@ -41,10 +41,10 @@ pub struct Reader {
 
 impl Reader {
     pub(crate) fn new(router: Arc<Router>) -> Self {
-        let read_indexes = Arc::new(ReadIndexClient::new(router.clone()));
+        let shared = Arc::new(SharedReads::new(router.clone()));
         Self {
             router,
-            read_indexes,
+            shared,
             monotonic: MonotonicReads::default(),
             revisions: KnownRevisions::default(),
             group_times: GroupTimes::default(),
@@ -99,30 +99,27 @@ impl Reader {
     ) -> Result<GroupResponse> {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
-        if let Some(replica) = self.router.storage.replicas.get(group) {
-            let found = if read.consistency == Consistency::Local {
-                self.read_monotonic(&replica, read).await
-            } else if self.admit_read(&replica, read).is_ok() {
+        let is_local = read.consistency == Consistency::Local;
+        let found = match &self.router.storage.replicas.get(group) {
+            Some(replica) if is_local => self.read_monotonic(replica, read).await,
+            Some(replica) if self.admit_read(replica, read).is_ok() => {
                 tracing::debug!(target: TARGET, group, node = self.router.id, "route");
                 let reading = replica.reads().read(&read.query, proof(read.consistency), deadline).await;
                 reading.ok().map(|reading| GroupResponse { reading, staleness_ms: None })
-            } else if self.router.is_removed(group) || self.router.is_down(group) {
-                None
-            } else {
-                self.read_as_follower(&replica, read, deadline).await
-            };
-            if let Some(found) = found {
-                return Ok(found);
             }
+            _ if is_local || self.router.is_removed(group) || self.router.is_down(group) => None,
+            Some(replica) => self.read_as_follower(replica, read, deadline).await,
+            None => self.read_at_leader(read, deadline).await,
+        };
+        if let Some(found) = found {
+            return Ok(found);
         }
         let has_timed_out = &AtomicBool::new(false);
         let attempt = |node| async move {
             let reached = self.monotonic.reached(group);
             let is_older = |found: &GroupResponse| !self.monotonic.admit(group, reached, &found.reading);
             match self.try_read(node, read, has_timed_out, deadline).await {
-                Attempt::Finished(Ok(found))
-                    if read.consistency == Consistency::Local && is_older(&found) =>
-                {
+                Attempt::Finished(Ok(found)) if is_local && is_older(&found) => {
                     Attempt::Unavailable("its replica is older than an earlier read through this node".into())
                 }
                 other => other,

@@ -2,13 +2,13 @@
 
 mod consistent_read;
 pub(crate) mod fetch;
-mod follower_read;
 mod group_read;
 mod group_times;
 pub(crate) mod heavy_read;
 pub(crate) mod keyspace;
 mod read;
 mod read_pipeline;
+pub(crate) mod shared_reads;
 mod stale_read;
 pub mod view_reader;
 

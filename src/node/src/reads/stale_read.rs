@@ -20,7 +20,7 @@ use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout};
 
 use super::Reader;
-use super::follower_read::ReadIndexClient;
+use super::shared_reads::SharedReads;
 use crate::limits::{FIRST_REFRESH_DIVISOR, READ_ATTEMPT_MAX, STALE_REFRESH};
 use crate::rpc::GroupResponse;
 
@@ -85,17 +85,17 @@ impl Reader {
         if replica.reads().staleness().is_none() && !self.router.is_down(replica.id()) {
             let within =
                 Duration::from_millis(self.router.storage.own_config.request_timeout / FIRST_REFRESH_DIVISOR);
-            Box::pin(refresh(&self.read_indexes, replica, within)).await;
+            Box::pin(refresh(&self.shared, replica, within)).await;
         }
         let staleness = replica.reads().staleness();
         let undecided_ms = replica.reads().undecided_for_ms(query);
         let reading = replica.reads().read_stale(query);
         if staleness.is_none_or(|staleness| staleness > STALE_REFRESH) && replica.reads().begin_refresh() {
-            let read_indexes = self.read_indexes.clone();
+            let shared = self.shared.clone();
             let replica = replica.clone();
             let within = self.router.with_round_trips(READ_ATTEMPT_MAX);
             task::spawn(async move {
-                refresh(&read_indexes, &replica, within).await;
+                refresh(&shared, &replica, within).await;
                 replica.reads().end_refresh();
             });
         }
@@ -106,16 +106,14 @@ impl Reader {
 }
 
 /// Gets a read index from the leader, if it is reachable, and waits until the replica has applied it.
-async fn refresh(read_indexes: &ReadIndexClient, replica: &Arc<Group>, within: Duration) {
+async fn refresh(shared: &SharedReads, replica: &Arc<Group>, within: Duration) {
     let started_ms = boot_ms();
     let refreshed = async {
         let index = if replica.leads() {
             replica.reads().read_index(false).await.ok()?
         } else {
-            read_indexes
-                .read_index(replica, replica.status().leader()?, false, Instant::now() + within)
-                .await?
-                .index
+            let leader = replica.status().leader()?;
+            shared.confirm(leader, replica.id(), false, &[], Instant::now() + within).await?.0.index
         };
         replica.reads().caught_up(index, started_ms).await.ok()
     };

@@ -14,7 +14,7 @@ use quorate_net::transport::Service;
 use serde::{Deserialize, Serialize};
 
 pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response};
-pub(crate) use read::{read, response};
+pub(crate) use read::{put_query, query, read, response};
 
 /// A fresh node queries another node's identity and cluster membership. JSON.
 pub const PROBE: Service = 16;
@@ -40,8 +40,8 @@ pub(crate) const METADATA: Service = 45;
 pub const WRITE: Service = 24;
 /// Executes a [`GroupRead`].
 pub const READ: Service = 25;
-/// Requests the read indexes of groups that the receiver leads.
-pub(crate) const READ_INDEX: Service = 26;
+/// Requests the read indexes of groups that the receiver leads, and executes light queries at them.
+pub(crate) const SHARED_READS: Service = 26;
 /// An infrequent request to the control plane. JSON.
 pub const ADMIN: Service = 27;
 /// Takes a frozen view, reads a piece of one, or releases one.

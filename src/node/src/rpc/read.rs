@@ -52,32 +52,41 @@ pub struct GroupResponse {
 #[derive(Deserialize)]
 struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 
-/// Encodes a read request. The variant tags are written by hand, because a derived decoder cannot share the
-/// message's buffer with arguments and values.
+/// Encodes a read request.
 pub fn put_read(read: &GroupRead<impl ToRead>, trace: Option<&RequestTrace>) -> Bytes {
     super::forward(trace, |out| {
         put_value(out, &(read.group, read.consistency, read.timeout_ms));
-        match &read.query {
-            GroupQuery::Keys(keys) => {
-                out.push(0);
-                put_varint(out, keys.len() as u64);
-                for (key, part) in keys {
-                    put_bytes(out, key.borrow().as_bytes());
-                    put_part(out, part);
-                }
-            }
-            GroupQuery::Page(scan) => put_value(out, &(1_u8, scan)),
-            GroupQuery::Count(slots) => put_value(out, &(2_u8, slots)),
-            GroupQuery::Compare(keys) => put_value(out, &(3_u8, keys)),
-            GroupQuery::Changes(query) => put_value(out, &(4_u8, query)),
-        }
+        put_query(out, &read.query);
     })
 }
 
 /// Decodes a read request.
 pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
     let (group, consistency, timeout_ms) = input.value()?;
-    let query = match input.u8()? {
+    Ok(GroupRead { group, consistency, timeout_ms, query: query(input)? })
+}
+
+/// Encodes a query. The variant tags are written by hand, because a derived decoder cannot share the
+/// message's buffer with arguments and values.
+pub(crate) fn put_query(out: &mut Vec<u8>, query: &GroupQuery<impl ToRead>) {
+    match query {
+        GroupQuery::Keys(keys) => {
+            out.push(0);
+            put_varint(out, keys.len() as u64);
+            for (key, part) in keys {
+                put_bytes(out, key.borrow().as_bytes());
+                put_part(out, part);
+            }
+        }
+        GroupQuery::Page(scan) => put_value(out, &(1_u8, scan)),
+        GroupQuery::Count(slots) => put_value(out, &(2_u8, slots)),
+        GroupQuery::Compare(keys) => put_value(out, &(3_u8, keys)),
+        GroupQuery::Changes(query) => put_value(out, &(4_u8, query)),
+    }
+}
+
+pub(crate) fn query(input: &mut Decoder) -> Result<GroupQuery, DecodeError> {
+    Ok(match input.u8()? {
         0 => GroupQuery::Keys(
             (0..input.count()?)
                 .map(|_| Ok((key(input)?, part(input)?)))
@@ -88,8 +97,7 @@ pub(crate) fn read(input: &mut Decoder) -> Result<GroupRead, DecodeError> {
         3 => GroupQuery::Compare(input.value()?),
         4 => GroupQuery::Changes(input.value()?),
         other => return Err(DecodeError::Unknown { what: "query", value: other.into() }),
-    };
-    Ok(GroupRead { group, consistency, timeout_ms, query })
+    })
 }
 
 /// Encodes the response to a read request.

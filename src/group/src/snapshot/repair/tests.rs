@@ -52,6 +52,7 @@ impl Disk {
             appends: Arc::default(),
             roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::default(),
+            read_rounds: Arc::default(),
             key_stats: Arc::default(),
             plan: Default::default(),
             copy_gate: Arc::default(),

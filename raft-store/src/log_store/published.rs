@@ -1,0 +1,51 @@
+//! The vote and the membership of a replica, published before its log stores them.
+//!
+//! openraft's metrics lag behind its actions, and a query of its core costs more than a read. But it acts on
+//! a vote only after it has passed it to the log, and it replicates only entries that it has appended. So
+//! what the log publishes on receipt is never older than anything that another node has seen of the replica.
+
+use parking_lot::Mutex;
+
+use crate::types::{LeaderId, LogId};
+
+/// What a replica has passed to its log. Reads use it to confirm a leader (`docs/design/reads.md`).
+#[derive(Debug, Default)]
+pub struct PublishedState(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    vote: Option<LeaderId>,
+    membership: Option<LogId>,
+    is_withdrawn: bool,
+}
+
+impl PublishedState {
+    /// Returns the leader or candidate of the replica's newest vote. The replica has stored and sent nothing
+    /// for a later one. Returns `None` if it has never voted, and after [`Self::withdraw`].
+    pub fn vote(&self) -> Option<LeaderId> {
+        let state = self.0.lock();
+        state.vote.filter(|_| !state.is_withdrawn)
+    }
+
+    /// Returns the last membership entry that was appended since the log was opened. A follower may have
+    /// truncated it since.
+    pub fn membership(&self) -> Option<LogId> {
+        self.0.lock().membership
+    }
+
+    /// Ends the publication. This must precede the opening of another instance of the replica, whose votes
+    /// are not published here.
+    pub fn withdraw(&self) {
+        quorate_base::mutant!(ConfirmWhileClosed => return);
+        self.0.lock().is_withdrawn = true;
+    }
+
+    pub(super) fn publish_vote(&self, vote: LeaderId) {
+        self.0.lock().vote = Some(vote);
+    }
+
+    pub(super) fn publish_membership(&self, entry: LogId) {
+        quorate_base::mutant!(ConfirmWithOldVoters => return);
+        self.0.lock().membership = Some(entry);
+    }
+}
