@@ -80,7 +80,7 @@ impl NodeReports {
         reports
     }
 
-    /// Returns the published reports of all nodes without their figures of load, which every write changes.
+    /// Returns the published reports of all nodes without their load, which every write changes.
     pub(crate) fn without_load(&self) -> Vec<NodeReport> {
         let own = self.published.borrow().clone();
         let mut reports: Vec<NodeReport> = self.of_peers().into_values().chain(own).collect();

@@ -40,8 +40,8 @@ impl Window {
         self.in_flight.lock().entries == 0
     }
 
-    /// Under load, waits briefly for the entries in flight, so that the next entry collects the proposals that
-    /// arrive meanwhile. An entry costs every replica far more than a command does.
+    /// Under load, waits briefly for the entries in flight, so that the next entry collects the proposals
+    /// that arrive meanwhile. An entry costs every replica far more than a command does.
     pub(super) async fn gather(&self) {
         let is_busy = || self.in_flight.lock().commands >= BATCH_BUSY_REQUESTS_MIN;
         if is_busy() {
