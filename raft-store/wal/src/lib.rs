@@ -26,7 +26,7 @@
 //!   successful retry of `fdatasync` proves nothing (Rebello et al., "Can Applications Recover from fsync
 //!   Failures?", 2020).
 //! - Votes are never lost. A lagging group cannot pin old segments: compaction copies its entries to the
-//!   active segment.
+//!   active segment. [`SharedLog::shrink`] does the same for all segments.
 //!
 //! Only the writer and segment preallocation use threads. For simulation, `LogSteps` drives the same code
 //! without them.

@@ -16,7 +16,7 @@ use crate::disk::{Disk, FsDisk};
 use crate::error::WalError;
 use crate::frame::parse_segment_name;
 use crate::operation::{Callback, LogChange, LogOperation, OnDurable};
-use crate::options::{SpaceLimits, WalOptions, size_of_segment};
+use crate::options::{SpaceLimits, WalOptions};
 use crate::read::{EntryLocation, load_all};
 use crate::record::{EntryId, LogEntry};
 use crate::recover::{Recovered, recover};
@@ -379,6 +379,14 @@ impl SharedLog {
         self.inner.shared.supply.limit_space(limits);
     }
 
+    /// Frees the disk space of purged entries in the background, including that of the active segment and of
+    /// the spares. The live entries move to new segments, which start small again. Does nothing if a quarter
+    /// or more of the log is live.
+    pub fn shrink(&self) {
+        self.memory().shrink_requested = true;
+        self.inner.shared.work.notify_one();
+    }
+
     /// Returns whether the log needs a purge, because its next segment would exceed its [`SpaceLimits`].
     pub fn is_at_space_limit(&self) -> bool {
         self.inner.shared.supply.is_at_limit()
@@ -387,14 +395,9 @@ impl SharedLog {
     /// Returns the statistics of the whole log.
     pub fn stats(&self) -> WalStats {
         let memory = self.memory();
-        let segments = memory.files.len() as u64;
-        let segment_bytes = self.inner.shared.options.segment_bytes;
-        let sizes = memory.files.keys().map(|&segment| size_of_segment(segment, segment_bytes));
-        let missing_bytes: u64 =
-            sizes.take_while(|&size| size < segment_bytes).map(|size| segment_bytes - size).sum();
         WalStats {
-            segments,
-            disk_bytes: segments * segment_bytes - missing_bytes,
+            segments: memory.files.len() as u64,
+            disk_bytes: memory.disk_bytes(),
             live_bytes: memory.index.live().total(),
             segments_prepared: self.inner.shared.supply.prepared(),
             cached_bytes: memory.view.cached_bytes(),

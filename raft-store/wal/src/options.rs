@@ -49,10 +49,10 @@ pub(crate) const BUFFER_RETAINED_BYTES: usize = 4 << 20;
 /// How long entries stay cached if the size limit allows. Apply and replication rarely lag by more.
 pub(crate) const CACHED_FOR: Duration = IDLE_BEFORE_SEAL;
 
-/// Returns the size of segment number `segment` in a log whose segments grow to `segment_bytes`.
-pub(crate) fn size_of_segment(segment: u64, segment_bytes: u64) -> u64 {
-    let doublings = segment.saturating_sub(1).min(SEGMENT_BYTES_MAX.ilog2().into());
-    segment_bytes.min(FIRST_SEGMENT_BYTES << doublings)
+/// Returns the size of the segment after one of `previous_bytes`, in a log whose segments grow to
+/// `segment_bytes`. `previous_bytes` is 0 for the first segment, and when the log shrinks.
+pub(crate) fn next_segment_bytes(previous_bytes: u64, segment_bytes: u64) -> u64 {
+    segment_bytes.min(FIRST_SEGMENT_BYTES.max(2 * previous_bytes))
 }
 
 /// The disk space that a log may use. It changes while the log is open.

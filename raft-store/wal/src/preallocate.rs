@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use crate::disk::DiskFile;
 use crate::error::{LogFailure, io_context, is_disk_full};
 use crate::frame::segment_name;
-use crate::options::{SpaceLimits, size_of_segment};
+use crate::options::{SpaceLimits, next_segment_bytes};
 use crate::segment::{Retired, SegmentPool, ZeroFill};
 
 /// The source of the writer's segments.
@@ -26,6 +26,8 @@ pub(crate) trait SegmentSource: Debug + Send {
     fn take(&mut self, segment: u64, bytes: u64, zeros: ZeroFill) -> io::Result<Option<Arc<dyn DiskFile>>>;
     /// Takes an obsolete segment for removal or recycling. Segments are retired oldest first.
     fn retire(&mut self, retired: Retired);
+    /// Discards the unused files, and prepares `segment`, which is the next one, as small as a first segment.
+    fn restart(&mut self, _segment: u64) {}
     /// Retries preallocating the next segment, for sources without a thread.
     #[cfg(any(test, feature = "simulation"))]
     fn retry(&mut self) {}
@@ -51,6 +53,10 @@ pub(crate) struct Preallocator {
 pub(crate) struct PreallocatorState {
     /// The number and size in bytes of the segment to preallocate next.
     pub(crate) requested: Option<(u64, u64)>,
+    /// The request that replaces `requested` once the unused files, including `ready`, are discarded.
+    pub(crate) restart: Option<(u64, u64)>,
+    /// The size of the segment from which that of the next one is derived.
+    pub(crate) previous_bytes: u64,
     pub(crate) zeros: ZeroFill,
     pub(crate) ready: Option<Arc<dyn DiskFile>>,
     /// The segments to remove: at most as many as the log had.
@@ -71,10 +77,10 @@ pub(crate) struct PreallocatorState {
 
 impl Preallocator {
     /// Creates the preallocator. `ready` is the segment that was already preallocated when the log was
-    /// opened, if any.
-    pub(crate) fn new(ready: Option<Arc<dyn DiskFile>>) -> Self {
+    /// opened, if any. It follows one of `previous_bytes`.
+    pub(crate) fn new(ready: Option<Arc<dyn DiskFile>>, previous_bytes: u64) -> Self {
         Self {
-            state: Mutex::new(PreallocatorState { ready, ..PreallocatorState::default() }),
+            state: Mutex::new(PreallocatorState { ready, previous_bytes, ..PreallocatorState::default() }),
             ..Self::default()
         }
     }
@@ -112,6 +118,13 @@ impl Preallocator {
             state.has_new_limits = true;
             self.work.notify_one();
         }
+    }
+
+    pub(crate) fn restart(&self, segment: u64, segment_bytes: u64) {
+        let mut state = self.state.lock();
+        state.previous_bytes = 0;
+        state.restart = Some((segment, next_segment_bytes(0, segment_bytes)));
+        self.work.notify_one();
     }
 
     pub(crate) fn prepared(&self) -> u64 {
@@ -189,11 +202,12 @@ impl Preallocator {
     ) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let mut state = self.state.lock();
         state.zeros = zeros;
-        // The ready segment must not be used while a larger one is being created to replace it.
-        let replaced = state.requested.is_some_and(|(requested, _)| requested == segment);
+        // The ready segment must not be used while another one is being created to replace it.
+        let replaced = state.restart.or(state.requested).is_some_and(|(requested, _)| requested == segment);
         let size = state.ready.as_ref().map(|file| file.size()).transpose()?;
-        if !replaced && size.is_some_and(|size| size >= bytes) {
-            self.request_locked(&mut state, segment + 1, size_of_segment(segment + 1, segment_bytes));
+        if let Some(size) = size.filter(|&size| !replaced && size >= bytes) {
+            state.previous_bytes = size;
+            self.request_locked(&mut state, segment + 1, next_segment_bytes(size, segment_bytes));
             return Ok(state.ready.take());
         }
         if let Some(failure) = &state.failure {
@@ -202,7 +216,8 @@ impl Preallocator {
         if state.ended {
             return Err(io::Error::other("the thread that preallocates log segments has exited"));
         }
-        self.request_locked(&mut state, segment, bytes.max(size_of_segment(segment, segment_bytes)));
+        let bytes = bytes.max(next_segment_bytes(state.previous_bytes, segment_bytes));
+        self.request_locked(&mut state, segment, bytes);
         Ok(None)
     }
 

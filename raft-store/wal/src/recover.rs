@@ -24,7 +24,7 @@ use crate::frame::{
     parse_segment_name, segment_name,
 };
 use crate::index::Index;
-use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions, size_of_segment};
+use crate::options::{READ_BYTES, SEGMENT_NUMBER_MAX, WalOptions, next_segment_bytes};
 use crate::record::{Effect, for_each_effect, groups_in, starts_with_checkpoint};
 use crate::segment::{SPARE_SUFFIX, UNFINISHED_SUFFIX};
 use crate::segment_reader::{Window, read_all};
@@ -51,6 +51,8 @@ pub(crate) struct Recovered {
     pub(crate) sealed: bool,
     /// The preallocated, still empty segment after the last one, if it exists.
     pub(crate) prepared: Option<Arc<dyn DiskFile>>,
+    /// The size of the last segment that is in use.
+    pub(crate) active_bytes: u64,
     /// The names of files that can be recycled as segments.
     pub(crate) spares: Vec<String>,
     pub(crate) boot: Boot,
@@ -76,7 +78,11 @@ pub(crate) fn recover(
     let mut scan = SegmentScan::new(oldest);
     read_all(&files, progress, |segment, window| scan.scan_segment(segment, window))?;
     scan.finish()?;
-    let prepared = truncate_tail(disk, &scan, &mut files, options.segment_bytes)?;
+    let active = scan.segment_id.segment;
+    let active_bytes = files.get(&active).map_or(Ok(0), |file| file.size());
+    let active_bytes = active_bytes.map_err(WalError::io(&segment_name(active)))?;
+    let next_bytes = next_segment_bytes(active_bytes, options.segment_bytes);
+    let prepared = truncate_tail(disk, &scan, &mut files, next_bytes)?;
     let SegmentScan { index, segment_id, offset, next_batch, last, .. } = scan;
     let sealed = last.is_some_and(|(from, to)| to - from == BATCH_HEADER_BYTES);
     Ok(Recovered {
@@ -86,6 +92,7 @@ pub(crate) fn recover(
         offset: offset as u64,
         next_batch,
         sealed,
+        active_bytes,
         prepared,
         spares,
         boot,
@@ -102,7 +109,7 @@ fn create_empty(
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
     let segment_id = SegmentId { salt: options.salt, segment: FIRST_SEGMENT };
-    let bytes = size_of_segment(FIRST_SEGMENT, options.segment_bytes);
+    let bytes = next_segment_bytes(0, options.segment_bytes);
     let file = segment::create(disk, segment_id, bytes, segment::ZeroFill::Written)
         .map_err(WalError::io(&segment_name(FIRST_SEGMENT)))?;
     Ok(Recovered {
@@ -112,6 +119,7 @@ fn create_empty(
         offset: HEADER_BYTES as u64,
         next_batch: FIRST_BATCH,
         sealed: false,
+        active_bytes: bytes,
         prepared: None,
         spares: Vec::new(),
         boot,
@@ -320,13 +328,12 @@ fn truncate_tail(
     disk: &dyn Disk,
     scan: &SegmentScan,
     files: &mut BTreeMap<u64, Arc<dyn DiskFile>>,
-    segment_bytes: u64,
+    next_bytes: u64,
 ) -> Result<Option<Arc<dyn DiskFile>>, WalError> {
     let mut prepared = None;
     for (segment, file) in files.split_off(&(scan.segment_id.segment + 1)).into_iter().rev() {
         let name = segment_name(segment);
-        let is_full_size =
-            file.size().map_err(WalError::io(&name))? >= size_of_segment(segment, segment_bytes);
+        let is_full_size = file.size().map_err(WalError::io(&name))? >= next_bytes;
         if segment == scan.segment_id.segment + 1 && is_full_size {
             let blanked =
                 segment::erase_batch_header(&*file, HEADER_BYTES as u64).and_then(|()| file.sync_data());

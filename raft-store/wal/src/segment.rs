@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile};
 use crate::error::{io_context, is_disk_full};
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, header, segment_name};
-use crate::options::{SpaceLimits, WalOptions, ZERO_FILL_CHUNK, size_of_segment};
+use crate::options::{SpaceLimits, WalOptions, ZERO_FILL_CHUNK};
 
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 /// The suffix of a spare: an obsolete segment that is kept for recycling.
@@ -41,6 +41,8 @@ pub(crate) struct SegmentPool {
     /// Their `spare_bytes` are kept even above `files_max`.
     pub(crate) limits: SpaceLimits,
     spares: Vec<String>,
+    /// The segments below this number are never recycled, because the log has shrunk since they were written.
+    recycled_from: u64,
 }
 
 /// A segment that is no longer needed.
@@ -57,7 +59,15 @@ impl SegmentPool {
     /// Creates the pool of a log with this `salt`. `spares` are the files that an earlier process left.
     pub(crate) fn new(disk: Arc<dyn Disk>, salt: u64, spares: Vec<String>, options: &WalOptions) -> Self {
         let WalOptions { segment_bytes, segments_max, .. } = *options;
-        Self { disk, salt, segment_bytes, files_max: segments_max, limits: SpaceLimits::default(), spares }
+        Self {
+            disk,
+            salt,
+            segment_bytes,
+            files_max: segments_max,
+            limits: SpaceLimits::default(),
+            spares,
+            recycled_from: 0,
+        }
     }
 
     /// Returns the next segment, of at least `bytes`. It is complete and durable, and contains no batch
@@ -81,15 +91,12 @@ impl SegmentPool {
                 }
             }
         }
-        let bytes = bytes.max(size_of_segment(segment, self.segment_bytes));
         if !self.remove_spares_for(bytes) {
             return Ok(None);
         }
         let created = match create(&*self.disk, segment_id, bytes, zeros) {
             Err(error) if is_disk_full(&error) && !self.spares.is_empty() => {
-                for spare in std::mem::take(&mut self.spares) {
-                    self.remove_spare(&spare);
-                }
+                self.remove_all_spares();
                 create(&*self.disk, segment_id, bytes, zeros)
             }
             result => result,
@@ -123,6 +130,22 @@ impl SegmentPool {
         self.remove_spares_for(0);
     }
 
+    /// Removes the spares, and the unused segment `next` if it `is_prepared`, which may be a recycled one.
+    /// The segments before it will be removed too when they are retired.
+    pub(crate) fn discard_unused(&mut self, next: u64, is_prepared: bool) {
+        self.recycled_from = next;
+        self.remove_all_spares();
+        if is_prepared && let Err(error) = remove(&*self.disk, next) {
+            tracing::warn!(%error, "cannot remove an unused log segment; its successor will replace it");
+        }
+    }
+
+    fn remove_all_spares(&mut self) {
+        for spare in std::mem::take(&mut self.spares) {
+            self.remove_spare(&spare);
+        }
+    }
+
     fn remove_spare(&self, name: &str) {
         if let Err(error) = self.disk.remove(name) {
             tracing::warn!(file = name, %error, "cannot remove a spare log segment; will retry at the next startup");
@@ -141,7 +164,8 @@ impl SegmentPool {
         let unread = Arc::strong_count(&file) == 1;
         let needs_spare = self.spares.len() < self.spares_wanted().max(1)
             || in_use + self.spares.len() + 1 < self.files_max;
-        if !unread || !needs_spare || !self.may_grow(0) || file.size()? != self.segment_bytes {
+        let is_recyclable = unread && segment >= self.recycled_from;
+        if !is_recyclable || !needs_spare || !self.may_grow(0) || file.size()? != self.segment_bytes {
             return remove(&*self.disk, segment);
         }
         let spare = format!("{name}{SPARE_SUFFIX}");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use crate::disk::DiskFile;
-use crate::options::{PREPARE_RETRY, size_of_segment};
+use crate::options::{PREPARE_RETRY, next_segment_bytes};
 use crate::preallocate::{Preallocator, PreallocatorState, SegmentSource};
 use crate::segment::{Retired, SegmentPool, ZeroFill};
 
@@ -41,6 +41,10 @@ impl SegmentSource for SegmentThread {
 
     fn retire(&mut self, retired: Retired) {
         self.supply.retire(retired);
+    }
+
+    fn restart(&mut self, segment: u64) {
+        self.supply.restart(segment, self.segment_bytes);
     }
 
     fn is_full(&self) -> bool {
@@ -96,6 +100,11 @@ impl SegmentSource for InlineSource {
         self.worker.run_ready_jobs();
     }
 
+    fn restart(&mut self, segment: u64) {
+        self.worker.supply.restart(segment, self.segment_bytes);
+        self.worker.run_ready_jobs();
+    }
+
     fn retry(&mut self) {
         self.worker.last_attempt = None;
         self.worker.run_ready_jobs();
@@ -114,6 +123,7 @@ enum Job {
     Retire(Retired),
     Prepare(u64, u64),
     ApplyLimits,
+    DiscardUnused { next: u64, is_prepared: bool },
 }
 
 struct BackgroundWorker {
@@ -141,8 +151,9 @@ impl BackgroundWorker {
         segment_bytes: u64,
         wake: Box<dyn Fn() + Send>,
     ) -> Self {
+        let previous_bytes = supply.state.lock().previous_bytes;
         if supply.state.lock().ready.is_none() {
-            supply.request(next, size_of_segment(next, segment_bytes));
+            supply.request(next, next_segment_bytes(previous_bytes, segment_bytes));
         }
         Self { supply, pool, wake, last_attempt: None, removing: true }
     }
@@ -189,6 +200,10 @@ impl BackgroundWorker {
         drop(state);
         match job {
             Job::Retire(retired) => self.retire(retired),
+            Job::DiscardUnused { next, is_prepared } => {
+                self.pool.discard_unused(next, is_prepared);
+                self.last_attempt = None;
+            }
             Job::ApplyLimits => {
                 self.pool.remove_surplus_spares();
                 if self.supply.is_at_limit() {
@@ -226,6 +241,10 @@ impl Drop for BackgroundWorker {
 
 /// Removals come first because they free space. Nothing is preallocated once the log is closing.
 fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
+    if let Some((next, bytes)) = state.restart.take() {
+        state.requested = Some((next, bytes));
+        return Some(Job::DiscardUnused { next, is_prepared: state.ready.take().is_some() });
+    }
     let requested = state.requested.filter(|&requested| last_attempt != Some(requested) && !state.closing);
     if std::mem::take(&mut state.has_new_limits) {
         return Some(Job::ApplyLimits);

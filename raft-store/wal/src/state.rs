@@ -38,6 +38,10 @@ pub(crate) struct WalState {
     pub(crate) boot: Boot,
     /// The open segments, oldest first.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
+    /// The size of each of them, in bytes.
+    file_sizes: BTreeMap<u64, u64>,
+    /// Whether the writer should begin to replace all segments.
+    pub(crate) shrink_requested: bool,
     pub(crate) queue: VecDeque<LogOperation>,
     pub(crate) stats: WalStats,
     pub(crate) histograms: WalHistograms,
@@ -58,8 +62,23 @@ pub(crate) struct WalState {
 }
 
 impl WalState {
-    pub(crate) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>, boot: Boot) -> Self {
-        Self { view: View::new(&index), index, files, boot, ..Self::default() }
+    pub(crate) fn new(index: Index, files: BTreeMap<u64, Arc<dyn DiskFile>>, boot: Boot) -> io::Result<Self> {
+        let mut state = Self { view: View::new(&index), index, boot, ..Self::default() };
+        for (segment, file) in files {
+            state.add_segment(segment, file)?;
+        }
+        Ok(state)
+    }
+
+    pub(crate) fn add_segment(&mut self, segment: u64, file: Arc<dyn DiskFile>) -> io::Result<()> {
+        self.file_sizes.insert(segment, file.size()?);
+        self.files.insert(segment, file);
+        Ok(())
+    }
+
+    /// Returns the size of the open segments, in bytes.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.file_sizes.values().sum()
     }
 
     pub(crate) fn check(&self) -> io::Result<()> {
@@ -208,6 +227,7 @@ impl WalState {
         let oldest = self.files.keys().copied();
         let dead: Vec<u64> = oldest.take_while(|&s| s < head && index.live().is_dead(s)).collect();
         let retire = |segment| {
+            self.file_sizes.remove(&segment);
             let file = self.files.remove(&segment)?;
             Some(Retired { segment, file, in_use: self.files.len() })
         };

@@ -15,7 +15,7 @@ use quorate_base::{GroupId, mutant};
 
 use crate::active_segment::ActiveSegment;
 use crate::compaction::{Cursor, Relocation};
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile};
 use crate::error::io_context;
 use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
 use crate::operation::{LogChange, LogOperation};
@@ -51,6 +51,8 @@ pub(crate) struct Writer {
     compaction_cursor: Cursor,
     /// Whether [`Self::compact`] is in progress, with no other write since its last step.
     compacting: bool,
+    /// The log is shrinking while it has segments below this number.
+    obsolete_below: u64,
     buffer: Vec<u8>,
 }
 
@@ -78,9 +80,10 @@ impl Writer {
             stalled: false,
             compaction_cursor: moved,
             compacting: false,
+            obsolete_below: 0,
             buffer,
         };
-        Ok((writer, WalState::new(index, files, boot)))
+        Ok((writer, WalState::new(index, files, boot)?))
     }
 
     /// Writes and syncs all queued operations as one batch. If they do not all fit, writes only those that
@@ -164,6 +167,7 @@ impl Writer {
 
     /// Writes the operations that fit and leaves them in `operations`. The rest wait for disk space.
     fn write(&mut self, memory: &Mutex<WalState>, operations: &mut VecDeque<LogOperation>) -> io::Result<()> {
+        self.leave_obsolete_segment(memory)?;
         let (moved, cursor) = self.entries_to_relocate(memory)?;
         let moved_bytes: usize = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
         let waiting_bytes = memory.lock().waiting.bytes();
@@ -271,12 +275,59 @@ impl Writer {
         self.compacting
     }
 
+    /// Returns whether [`Self::compact`] should run at once, because the log is about to shrink, or the
+    /// segment for which the shrinking waits may be ready.
+    pub(crate) fn has_shrink_step(&self, memory: &WalState) -> bool {
+        memory.failure.is_none()
+            && memory.waiting.is_empty()
+            && (memory.shrink_requested || (memory.retry && self.is_active_obsolete()))
+    }
+
+    fn is_active_obsolete(&self) -> bool {
+        self.active.segment_id.segment < self.obsolete_below
+    }
+
+    /// Declares all segments obsolete if that was requested, and is worth copying their live entries. Returns
+    /// whether the writer has moved to a new segment.
+    fn shrink_step(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
+        let mut locked = memory.lock();
+        if !self.has_shrink_step(&locked) {
+            return Ok(false);
+        }
+        locked.retry = false;
+        let begins = std::mem::take(&mut locked.shrink_requested)
+            && locked.index.live().total() < locked.disk_bytes() / SPARSE_DIVISOR;
+        drop(locked);
+        if begins {
+            self.obsolete_below = self.active.segment_id.segment + 1;
+            self.source.restart(self.obsolete_below);
+        }
+        self.leave_obsolete_segment(memory)
+    }
+
+    /// Moves to the next segment if the active one is obsolete and the next one is ready. Returns whether it
+    /// did. No write waits for that, and an error of the source is left for the write that needs the segment.
+    fn leave_obsolete_segment(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
+        if !self.is_active_obsolete() || self.stalled {
+            return Ok(false);
+        }
+        let Ok(Some(file)) = self.take_next_segment(0, memory) else { return Ok(false) };
+        self.switch_to(file, memory)?;
+        // The checkpoint allows the segments without live entries to be removed.
+        self.write_batch(memory, &[], &VecDeque::new(), None)?;
+        Ok(true)
+    }
+
     /// Runs one compaction step. Returns whether it made progress.
     fn compact_step(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
+        if self.shrink_step(memory)? {
+            return Ok(true);
+        }
         let locked = memory.lock();
+        let is_shrinking = locked.files.keys().next().is_some_and(|&oldest| oldest < self.obsolete_below);
         // Large entries may leave new segments under half full, which must not cause endless compaction.
         let sparse_below = self.options.segment_bytes * locked.files.len() as u64 / SPARSE_DIVISOR;
-        if locked.failure.is_some() || locked.index.live().total() >= sparse_below {
+        if locked.failure.is_some() || (!is_shrinking && locked.index.live().total() >= sparse_below) {
             return Ok(false);
         }
         drop(locked);
@@ -348,20 +399,35 @@ impl Writer {
         if self.active.fits(self.batch_bytes(bytes, memory), disk_full::reserve(self.options.segment_bytes)) {
             return Ok(true);
         }
+        let Some(file) = self.take_next_segment(bytes, memory)? else { return Ok(false) };
+        self.switch_to(file, memory)?;
+        Ok(true)
+    }
+
+    /// Returns the next segment, with space for records of `bytes`, or `None` if it is not ready.
+    fn take_next_segment(
+        &mut self,
+        bytes: usize,
+        memory: &Mutex<WalState>,
+    ) -> io::Result<Option<Arc<dyn DiskFile>>> {
         let segment = self.active.segment_id.segment + 1;
         if segment > SEGMENT_NUMBER_MAX {
             return Err(io::Error::other("the log has run out of segment numbers"));
         }
         let needed = HEADER_BYTES + BATCH_HEADER_BYTES + checkpoint_bytes(memory) + bytes + ALIGN;
         let needed = needed as u64 + disk_full::reserve(self.options.segment_bytes);
+        self.source.take(segment, needed, self.active.next_zeros())
+    }
+
+    fn switch_to(&mut self, file: Arc<dyn DiskFile>, memory: &Mutex<WalState>) -> io::Result<()> {
+        let segment = self.active.segment_id.segment + 1;
         let later_zeros = self.active.next_zeros();
-        let Some(file) = self.source.take(segment, needed, later_zeros)? else { return Ok(false) };
         // Recovery relies on the old segment being durable before the first batch of the new one is written.
         self.sync_deferred(memory)?;
         if self.active.is_fresh() {
             self.write_batch(memory, &[], &VecDeque::new(), None)?;
         }
-        memory.lock().files.insert(segment, file.clone());
+        memory.lock().add_segment(segment, file.clone())?;
         let zeros = std::mem::replace(&mut self.next_zeros, later_zeros);
         self.active = ActiveSegment::new(
             SegmentId { segment, ..self.active.segment_id },
@@ -369,7 +435,7 @@ impl Writer {
             HEADER_BYTES as u64,
             zeros,
         )?;
-        Ok(true)
+        Ok(())
     }
 
     /// Returns an upper bound of the size of a batch with records of `bytes`.
@@ -426,9 +492,9 @@ impl Writer {
     }
 
     /// Returns the entries that compaction should relocate next, and the cursor after them. Compaction runs
-    /// when the log has too many segments and either the oldest segment or the whole log is mostly garbage.
-    /// The bytes per batch are limited. Relocated entries are written before the queued operations, which may
-    /// purge or truncate them.
+    /// while the log shrinks, and when it has too many segments and either the oldest segment or the whole
+    /// log is mostly garbage. The bytes per batch are limited. Relocated entries are written before the
+    /// queued operations, which may purge or truncate them.
     ///
     /// Returns nothing while the writer is stalled. While the disk is full, returns entries only if
     /// relocating them frees more space than it uses.
@@ -437,13 +503,16 @@ impl Writer {
         let nothing = Ok((Vec::new(), self.compaction_cursor));
         let Some((&oldest, _)) = memory.files.first_key_value() else { return nothing };
         let segments = memory.files.len();
-        if segments <= self.options.segments_max || oldest >= self.active.segment_id.segment || self.stalled {
+        let is_shrinking =
+            oldest < self.obsolete_below && !self.is_active_obsolete() && !self.source.is_full();
+        let is_long = segments > self.options.segments_max;
+        if !(is_long || is_shrinking) || oldest >= self.active.segment_id.segment || self.stalled {
             return nothing;
         }
         let all_bytes = self.options.segment_bytes * segments as u64;
         let sparse = memory.index.live().bytes_in(oldest) < self.options.segment_bytes / SPARSE_DIVISOR;
         let dead = !self.source.is_full() && memory.index.live().total() < all_bytes / 2;
-        if !(sparse || dead) {
+        if !(sparse || dead || is_shrinking) {
             return nothing;
         }
         drop(memory);

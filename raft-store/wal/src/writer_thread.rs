@@ -41,7 +41,7 @@ impl LogShared {
             work: Condvar::new(),
             space: Semaphore::new(options.queue_bytes),
             options,
-            supply: Arc::new(Preallocator::new(recovered.prepared.take())),
+            supply: Arc::new(Preallocator::new(recovered.prepared.take(), recovered.active_bytes)),
         });
         let source = source(&shared, pool, recovered.segment_id.segment + 1)?;
         let (writer, memory) = Writer::new(disk, recovered, source, options)?;
@@ -106,6 +106,9 @@ impl Driver {
             }
             if memory.closing {
                 return NextStep::Stop;
+            }
+            if writer.has_shrink_step(&memory) {
+                return NextStep::Idle;
             }
             if let Some(remaining) = writer.sync_due_in() {
                 if self.0.work.wait_for(&mut memory, remaining).timed_out() {

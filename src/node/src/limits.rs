@@ -203,6 +203,9 @@ pub const FILLING_BYTES_MIN: u64 = 8 << 20;
 /// A snapshot is not replaced for its age alone while the new log is smaller than the snapshot divided by
 /// this number.
 pub const SNAPSHOT_WORTH_DIVISOR: u64 = 64;
+/// A group's snapshot and log are mostly obsolete once they exceed twice its map by this many bytes. Less is
+/// not worth a snapshot.
+pub const OBSOLETE_BYTES_MIN: u64 = 1 << 20;
 /// Longest pause before a failed snapshot is tried again.
 pub const SNAPSHOT_RETRY_MAX: Duration = Duration::from_secs(60);
 /// The groups of a starting node are staggered over this many fractions of `snapshot-interval`, so that their

@@ -212,3 +212,33 @@ fn purged_segments_are_reused_up_to_a_limit() {
     purge(&mut wal, 1, 299);
     assert!(files() < peak / 2, "{} of {peak}", files());
 }
+
+fn shrink(wal: &mut TestWal) {
+    wal.memory.lock().shrink_requested = true;
+    while wal.compact() {}
+}
+
+#[test]
+fn shrinking_replaces_every_file_and_keeps_the_live_entries() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open(&disk).unwrap();
+    wal.supply.limit_space(SpaceLimits { spare_bytes: u64::MAX, ..SpaceLimits::default() });
+    write(&mut wal, 2, 0..2);
+    write(&mut wal, 1, 0..200);
+    purge(&mut wal, 1, 199);
+    let created = disk.files_created();
+    let state = wal.state();
+    shrink(&mut wal);
+    assert_eq!((disk.list().unwrap().len(), disk.files_created()), (2, created + 2));
+    assert_eq!(TestWal::open(&disk).unwrap().state(), state);
+}
+
+#[test]
+fn log_that_is_mostly_live_does_not_shrink() {
+    let disk = FaultyDisk::default();
+    let mut wal = TestWal::open(&disk).unwrap();
+    write(&mut wal, 1, 0..100);
+    let files = disk.list().unwrap();
+    shrink(&mut wal);
+    assert_eq!(disk.list().unwrap(), files);
+}

@@ -22,6 +22,9 @@ use crate::state::WalState;
 use crate::testing::FaultyDisk;
 use crate::writer::Writer;
 
+/// A [`ModelRun`] shrinks its log before one in this many flushes.
+const FLUSHES_PER_SHRINK: u32 = 11;
+
 /// Small segments and a small cache, to exercise rotation, removal, compaction and disk reads constantly.
 pub(super) const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 2048,
@@ -151,7 +154,7 @@ impl TestWal {
         let mut recovered = recover(disk, &options, &|_, _| ())?;
         let spares = std::mem::take(&mut recovered.spares);
         let pool = SegmentPool::new(Arc::new(disk.clone()), recovered.segment_id.salt, spares, &options);
-        let supply = Arc::new(Preallocator::new(recovered.prepared.take()));
+        let supply = Arc::new(Preallocator::new(recovered.prepared.take(), recovered.active_bytes));
         let next = recovered.segment_id.segment + 1;
         let memory = Arc::<Mutex<WalState>>::default();
         let inline = InlineSource::new(supply.clone(), pool, next, options.segment_bytes);
@@ -235,6 +238,7 @@ pub(super) struct ModelRun {
     pub(super) expected: Model,
     /// The changes submitted since everything was last durable, each with whether it was acknowledged.
     pub(super) pending: Vec<(LogChange, Arc<AtomicBool>)>,
+    flushes: u32,
 }
 
 impl ModelRun {
@@ -243,7 +247,7 @@ impl ModelRun {
         let wal = TestWal::open(disk)?;
         let actual = wal.state();
         assert!(allowed.contains(&&actual), "found {actual:#?}\ninstead of one of {allowed:#?}");
-        Ok(Self { wal, durable: actual.clone(), expected: actual, pending: Vec::new() })
+        Ok(Self { wal, durable: actual.clone(), expected: actual, pending: Vec::new(), flushes: 0 })
     }
 
     /// Runs random operations, with occasional flushes and seals, until `steps` are done or the log fails.
@@ -264,7 +268,9 @@ impl ModelRun {
 
     /// Returns `false` once the log has failed. On a full disk a flush may be partial.
     fn flush(&mut self, rng: &mut TestRng) -> bool {
-        // Operations may come while an idle log compacts.
+        // Operations may come while an idle log compacts or shrinks.
+        self.flushes += 1;
+        self.wal.memory.lock().shrink_requested = self.flushes.is_multiple_of(FLUSHES_PER_SHRINK);
         self.wal.compact();
         if self.wal.flush() {
             self.durable = self.expected.clone();

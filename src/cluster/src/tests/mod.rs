@@ -5,6 +5,7 @@ mod address_discovery;
 mod background_loop_backoff;
 mod backup;
 mod bootstrap;
+mod deleted_data;
 mod disk_faults;
 mod disk_usage_soak;
 mod fakes;

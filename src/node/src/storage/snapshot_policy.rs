@@ -12,12 +12,15 @@
 //! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
 //! outdated at once. Logs may then grow to four times `snapshot-log`, or by as much more as the map has
 //! grown.
+//!
+//! Deletes, flushes and expiry write little log. So a periodic snapshot is also due if the previous snapshot
+//! and the log are mostly obsolete, and the node then frees their disk space.
 
 use std::time::Duration;
 
 use crate::limits::{
-    SNAPSHOT_CHANGES, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_FILLING_FACTOR, SNAPSHOT_RETRY_MAX,
-    SNAPSHOT_WORTH_DIVISOR,
+    OBSOLETE_BYTES_MIN, SNAPSHOT_CHANGES, SNAPSHOT_CHECK_INTERVAL, SNAPSHOT_FILLING_FACTOR,
+    SNAPSHOT_RETRY_MAX, SNAPSHOT_WORTH_DIVISOR,
 };
 
 /// Attempts to replace a corrupt snapshot are spaced like retries after this many failures.
@@ -49,6 +52,9 @@ pub(crate) struct GroupStats {
     pub(crate) grown_bytes: u64,
     /// The size of the group's snapshot in bytes, or 0 if it has none.
     pub(crate) snapshot_bytes: u64,
+    /// The bytes of the group's whole log.
+    pub(crate) log_bytes: u64,
+    pub(crate) map_bytes: u64,
     /// The time since the group's last snapshot was taken or attempted.
     pub(crate) waited: Duration,
     /// The number of failed snapshot attempts since the group's last successful one.
@@ -59,6 +65,13 @@ pub(crate) struct GroupStats {
     /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
     pub(crate) corrupt: bool,
+}
+
+impl GroupStats {
+    /// Returns whether the group's snapshot and log mainly contain data that was deleted or replaced.
+    pub(crate) fn is_mostly_obsolete(&self) -> bool {
+        self.snapshot_bytes + self.log_bytes > 2 * self.map_bytes + OBSOLETE_BYTES_MIN
+    }
 }
 
 impl Policy {
@@ -89,6 +102,12 @@ impl Policy {
         headroom_bytes == 0 && new_bytes > self.log.saturating_mul(SNAPSHOT_FILLING_FACTOR)
     }
 
+    /// Returns whether a group is due for a periodic snapshot after which none of its log is retained. A
+    /// lagging follower then receives that snapshot, which is the smaller of the two.
+    pub(crate) fn reclaims_disk(&self, stats: &GroupStats) -> bool {
+        stats.waited >= self.interval && stats.is_mostly_obsolete()
+    }
+
     /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
     pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
@@ -97,7 +116,7 @@ impl Policy {
         if stats.corrupt && !paused && stats.waited >= pause_after(CORRUPT_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
-        if stats.in_flight || stats.new_bytes == 0 {
+        if stats.in_flight || (stats.new_bytes == 0 && !self.reclaims_disk(stats)) {
             return None;
         }
         // Writes are waiting, and the earlier attempts may have failed only because the data did not fit
@@ -118,7 +137,8 @@ impl Policy {
         let bytes = bytes.min(stats.headroom_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
-        let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR;
+        let worth =
+            stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR || stats.is_mostly_obsolete();
         let urgency = if worth { by_log.max(by_time) } else { by_log };
         (urgency >= 1.0).then_some(urgency)
     }
@@ -165,6 +185,15 @@ mod tests {
         assert_eq!(POLICY.urgency(&stats(0, 0, 6000)), None, "nothing is new");
         assert_eq!(POLICY.urgency(&stats(1, 6400, 600)), None, "6400 bytes for one");
         assert_eq!(POLICY.urgency(&stats(100, 6400, 600)), Some(1.0));
+    }
+
+    #[test]
+    fn interval_triggers_without_new_log_if_most_data_is_deleted() {
+        let due = |map_bytes, new_bytes, waited| {
+            POLICY.urgency(&GroupStats { map_bytes, ..stats(new_bytes, 60 << 20, waited) }).is_some()
+        };
+        assert!(due(0, 1, 600) && due(0, 0, 600) && due(29 << 20, 1, 600));
+        assert!(!due(0, 1, 599) && !due(30 << 20, 1, 600));
     }
 
     #[test]

@@ -18,6 +18,8 @@
 //!   and the one being removed. (With more than 8 segments that are half empty, the WAL compacts the old
 //!   ones.) An idle node compacts only until a quarter of its log is live. Purged segments are kept for
 //!   reuse, up to the sum of all C(g), which never raises the peak.
+//! - If a group's snapshot and log are mostly obsolete, its next periodic snapshot purges its whole log. The
+//!   WAL then shrinks, unless a quarter of it is still live.
 //! - Snapshots take C(g) per group, and C(g) again for each group that is still sending an older snapshot,
 //!   for each that is receiving one, and for the one being written. An abandoned snapshot is removed within
 //!   [`SNAPSHOT_RESUME_WITHIN`](quorate_group::limits::SNAPSHOT_RESUME_WITHIN), or at the next snapshot of
@@ -59,6 +61,14 @@ struct LastSnapshot {
     /// The Unix time at which the last snapshot was complete, in ms, or 0 if none was taken since the node
     /// started.
     saved_ms: u64,
+}
+
+/// A snapshot that the policy requires.
+struct DueSnapshot<'a> {
+    group: &'a Group,
+    urgency: f64,
+    /// See [`Policy::reclaims_disk`].
+    reclaims_disk: bool,
 }
 
 /// The sizes and timings of this node's snapshots.
@@ -131,6 +141,8 @@ impl Snapshots {
 impl Storage {
     /// Takes snapshots and purges the log, as the snapshot policy requires. Never returns.
     pub async fn take_snapshots(self: Arc<Self>) {
+        // The groups that have requested the purge of an obsolete log. Raft executes a purge later.
+        let mut purging = BTreeSet::new();
         loop {
             let before = self.map_bytes();
             tokio::select! {
@@ -143,21 +155,30 @@ impl Storage {
             self.forget_closed(&groups);
             self.measure_snapshots().await;
             self.disk.measure_volume().await;
-            let mut due: Vec<(f64, &Arc<Group>)> = Vec::new();
+            let mut due: Vec<DueSnapshot<'_>> = Vec::new();
             for group in &groups {
                 group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
                 let stats = self.group_stats(group, &policy, filling);
+                if !stats.is_mostly_obsolete() && purging.remove(&group.id()) {
+                    self.replicas.deps().log.shrink();
+                }
                 let urgency = policy.urgency(&stats);
                 if stats.corrupt && urgency.is_some() {
                     tracing::error!(group = group.id(), "the snapshot is corrupt on disk: another is taken");
                 }
-                due.extend(urgency.map(|urgency| (urgency, group)));
+                let reclaims_disk = policy.reclaims_disk(&stats);
+                due.extend(urgency.map(|urgency| DueSnapshot { group, urgency, reclaims_disk }));
             }
-            due.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-            for (_, group) in due {
+            due.sort_by(|one, other| other.urgency.total_cmp(&one.urgency));
+            for DueSnapshot { group, reclaims_disk, .. } in due {
                 // A failure is logged, and the policy schedules the next attempt.
-                let _ = self.take_snapshot(group).await;
-                group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
+                let is_taken = self.take_snapshot(group).await.is_ok();
+                let mut retained_bytes = policy.retained_bytes();
+                if is_taken && reclaims_disk {
+                    retained_bytes = 0;
+                    purging.insert(group.id());
+                }
+                group.snapshots().purge_up_to_snapshot(retained_bytes).await;
             }
             self.purge_retained_log(&groups).await;
         }
@@ -237,7 +258,7 @@ impl Storage {
         let opened = now.checked_sub(spread).unwrap_or(now);
         let map_bytes = group.map().read().bytes();
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
-        let [_, new_bytes] = group.snapshots().log_bytes_and_new();
+        let [log_bytes, new_bytes] = group.snapshots().log_bytes_and_new();
         GroupStats {
             headroom_bytes: self.disk.state().log_headroom_bytes,
             frees_disk: self.frees_disk(group.id(), map_bytes),
@@ -246,6 +267,8 @@ impl Storage {
             keys: group.snapshots().key_count(),
             grown_bytes: map_bytes - taken.map_bytes_min,
             snapshot_bytes: self.snapshot_bytes(group.id()),
+            log_bytes,
+            map_bytes,
             waited: taken.at.elapsed(),
             failures: taken.failures,
             in_flight: group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some(),
