@@ -105,7 +105,7 @@ impl SnapshotDisk {
     /// is not trusted (there may be a quota or another writer), so the space is also test-allocated.
     pub(crate) fn ensure_space(&self, bytes: u64) -> Result<()> {
         self.check_health()?;
-        self.free_space.ensure(self.backend.free(), bytes)?;
+        self.free_space.ensure(self.free_bytes(), bytes)?;
         if self.abandoned.load(Ordering::Relaxed) > 0 {
             let tried = self.backend.probe_space(self.free_space.with_reserve(bytes));
             tried.map_err(|error| self.failed("probing free space", false, error))?;
@@ -113,8 +113,13 @@ impl SnapshotDisk {
         Ok(())
     }
 
+    /// Returns the free space that the node may use, or `None` if it is unknown.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.backend.free().map(|free| free.saturating_sub(self.limits.withheld_bytes))
+    }
+
     pub(crate) fn full(&self) -> Option<String> {
-        self.free_space.full(self.backend.free())
+        self.free_space.full(self.free_bytes())
     }
 
     /// Records that a database was abandoned with unflushed writes. After `SNAPSHOT_ABANDONED_MAX` times, all
@@ -135,7 +140,7 @@ impl SnapshotDisk {
     pub(crate) fn failed(&self, action: &str, wrote: bool, error: io::Error) -> SnapshotError {
         let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {
-            SnapshotError::Full(reason) => self.free_space.record_disk_full(self.backend.free(), reason),
+            SnapshotError::Full(reason) => self.free_space.record_disk_full(self.free_bytes(), reason),
             error if wrote && !error.is_corruption() => drop(self.closed.set(error.to_string())),
             _ => {}
         }

@@ -235,7 +235,7 @@ impl SnapshotStore {
     /// Returns whether a snapshot of `bytes` should be attempted: it appears to fit, and no recent attempt
     /// failed. Does not block.
     pub fn admits(&self, bytes: u64) -> bool {
-        self.0.disk.free_space.admits(self.0.disk.backend.free(), bytes)
+        self.0.disk.free_space.admits(self.0.disk.free_bytes(), bytes)
     }
 
     /// Returns an empty placeholder for a snapshot of `group` that could not be built. It covers no log

@@ -14,6 +14,8 @@ pub struct SnapshotLimits {
     pub loads: usize,
     /// The disk space that snapshots leave free for the metadata of volumes and for the log, in bytes.
     pub reserved_bytes: u64,
+    /// The part of the free space, as the file system reports it, that is not available to the node.
+    pub withheld_bytes: u64,
 }
 
 impl SnapshotLimits {
@@ -24,6 +26,7 @@ impl SnapshotLimits {
         readers: 16,
         loads: usize::MAX,
         reserved_bytes: 16 << 20,
+        withheld_bytes: 0,
     };
 }
 

@@ -127,7 +127,7 @@ impl Volume {
             let opened = self.disk.backend.open(self.number);
             state.database = Some(opened.inspect_err(|error| {
                 if let SnapshotError::Full(why) = error {
-                    self.disk.free_space.record_disk_full(self.disk.backend.free(), why);
+                    self.disk.free_space.record_disk_full(self.disk.free_bytes(), why);
                 }
             })?);
         }

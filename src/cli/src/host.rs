@@ -24,10 +24,14 @@ pub(crate) fn fit(config: &mut Config, sources: &mut [RawSetting]) -> Result<Vec
     config.host = HostLimits {
         memory_bytes: quorate_node::system_memory_bytes().into_iter().chain(cgroup::memory_limit()).min(),
         volume_bytes: quorate_node::storage::volume_bytes(&config.data_dir),
+        ..HostLimits::default()
     };
+    if let Some(size) = quorate_node::storage::tmpfs_size(&config.data_dir) {
+        config.host = config.host.with_tmpfs(size);
+    }
     config.host.check(quorate_node::stored_node(&config.data_dir).is_ok_and(|stored| stored.is_some()))?;
     let mut warnings = Vec::new();
-    for lowered in config.fit_to_host() {
+    for lowered in config.fit_to_tmpfs().into_iter().chain(config.fit_to_host()) {
         let Some(source) = sources.iter_mut().find(|source| source.name == lowered.name) else { continue };
         source.text = Some(format_size(lowered.to));
         if source.origin != Origin::Default {
@@ -40,6 +44,11 @@ pub(crate) fn fit(config: &mut Config, sources: &mut [RawSetting]) -> Result<Vec
 fn warning(config: &Config, Lowered { name, from, to }: Lowered) -> String {
     let memory = format_bytes(config.host.memory_bytes.unwrap_or_default());
     let reason = match name {
+        "memory-max" if config.host.tmpfs_bytes > 0 => format!(
+            "--data-dir is on a tmpfs, so the node divides its memory between the process ({memory}) and the \
+             files ({}); give it more memory, or put the directory on a disk",
+            format_bytes(config.host.tmpfs_bytes)
+        ),
         "memory-max" => format!(
             "it needs {} of memory, and the node has {memory}",
             format_size(MemoryPlan::memory_needed(from))
@@ -57,6 +66,7 @@ pub(crate) fn log_plan(config: &Config) {
     let memory = config.memory_plan();
     info!(
         memory = config.host.memory_bytes.map(format_bytes),
+        tmpfs = (config.host.tmpfs_bytes > 0).then(|| format_bytes(config.host.tmpfs_bytes)),
         memory_max = format_bytes(config.memory_max),
         client_buffers = format_bytes(config.client_bytes()),
         value_max = format_bytes(config.value_max as u64),

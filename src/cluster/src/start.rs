@@ -279,6 +279,7 @@ fn snapshot_limits(config: &Config) -> SnapshotLimits {
         readers: memory.loading_threads,
         loads: memory.loading_groups,
         reserved_bytes,
+        withheld_bytes: config.host.withheld_bytes,
     }
 }
 

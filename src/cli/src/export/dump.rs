@@ -48,7 +48,8 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
         export: Export::new(args, Counter::default()),
         file,
         data_dir: config.data_dir.clone(),
-        kept_free_bytes: config.disk_plan().resume_bytes.max(config.disk_plan().kept_free_bytes),
+        kept_free_bytes: config.host.withheld_bytes
+            + config.disk_plan().resume_bytes.max(config.disk_plan().kept_free_bytes),
     };
     let mut backup = node.backups().start(None, Instant::now() + node.request_timeout()).await?;
     loop {

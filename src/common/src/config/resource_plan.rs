@@ -7,7 +7,7 @@
 use quorate_base::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
 use crate::config::units::{format_bytes, format_size};
-use crate::config::validation::LOG_SEGMENT_MIN;
+use crate::config::validation::{LOG_SEGMENT_MIN, MEMORY_MAX_MIN};
 use crate::config::{Config, ConfigError};
 
 const MIB: u64 = 1 << 20;
@@ -33,14 +33,22 @@ const DISK_BYTES_PER_DATA_BYTE: u64 = 3;
 /// The file that the snapshot store deletes if it cannot open otherwise.
 const RESERVE_FILE_BYTES: u64 = 4 * MIB;
 
+/// A data directory in memory gets up to this many sixteenths of it. In a container of 128 MiB, the files and
+/// the process then fit the same amount of data.
+const TMPFS_SIXTEENTHS: u64 = 9;
+
 /// What the machine or container gives a node. `None` stands for an unknown or unlimited amount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct HostLimits {
-    /// The memory of the container or the machine, in bytes.
+    /// The memory of the container or the machine, in bytes, without the part that a tmpfs gets.
     pub memory_bytes: Option<u64>,
     /// The free space of the data directory's file system when the node started, plus what it already used,
     /// in bytes.
     pub volume_bytes: Option<u64>,
+    /// The memory that is set aside for the data directory, in bytes. It is 0 unless that is on a tmpfs.
+    pub tmpfs_bytes: u64,
+    /// The part of the reported free space that the node must not use, because it has no memory for it.
+    pub withheld_bytes: u64,
 }
 
 /// The sizes of a node's buffers, in bytes unless stated otherwise.
@@ -225,6 +233,22 @@ impl DiskPlan {
 }
 
 impl HostLimits {
+    /// Divides the memory between the process and a data directory on a tmpfs, whose files the kernel charges
+    /// to the same limit and cannot evict. The directory could grow to `tmpfs_size` bytes.
+    #[must_use]
+    pub fn with_tmpfs(self, tmpfs_size: u64) -> Self {
+        let Some(memory) = self.memory_bytes else { return self };
+        let share = (memory / 16 * TMPFS_SIXTEENTHS).min(memory.saturating_sub(MEMORY_BYTES_MIN));
+        let tmpfs_bytes = whole_mib(share).max(VOLUME_BYTES_MIN).min(tmpfs_size);
+        let withheld_bytes = tmpfs_size - tmpfs_bytes;
+        Self {
+            memory_bytes: Some(memory.saturating_sub(tmpfs_bytes)),
+            volume_bytes: self.volume_bytes.map(|bytes| bytes.saturating_sub(withheld_bytes)),
+            tmpfs_bytes,
+            withheld_bytes,
+        }
+    }
+
     /// Checks that a node can start. One that already has data starts on any volume, because it may still
     /// serve reads.
     ///
@@ -232,6 +256,13 @@ impl HostLimits {
     /// The memory is below [`MEMORY_BYTES_MIN`], or a node without data has a volume below
     /// [`VOLUME_BYTES_MIN`].
     pub fn check(&self, has_data: bool) -> Result<(), ConfigError> {
+        if self.tmpfs_bytes > 0 && self.memory_bytes.is_some_and(|bytes| bytes < MEMORY_BYTES_MIN) {
+            return Err(ConfigError::new(format!(
+                "--data-dir is on a tmpfs, which counts as memory, so a node needs at least {}; raise the memory \
+                 limit of this machine or container, or put the directory on a disk",
+                format_size(MEMORY_BYTES_MIN + self.tmpfs_bytes)
+            )));
+        }
         if let Some(bytes) = self.memory_bytes.filter(|&bytes| bytes < MEMORY_BYTES_MIN) {
             return Err(ConfigError::new(format!(
                 "this machine or container has {} of memory, but a node needs at least {}; raise its limit",
@@ -275,6 +306,23 @@ impl Config {
     /// Returns the limit for all client buffers, in bytes.
     pub fn client_bytes(&self) -> u64 {
         if self.client_memory_max == 0 { self.memory_plan().client_bytes } else { self.client_memory_max }
+    }
+
+    /// Lowers `memory-max` to the data that fits on a tmpfs whose size the plan has chosen, so that the
+    /// eviction policy applies before the volume is full. Call this before [`Self::fit_to_host`], when the
+    /// node starts.
+    pub fn fit_to_tmpfs(&mut self) -> Option<Lowered> {
+        if self.host.withheld_bytes == 0 {
+            return None;
+        }
+        // Unlike the measured volume, this size is the same after a restart.
+        let volume = self.host.tmpfs_bytes;
+        let plan = DiskPlan::new(Some(volume), self.log_segment);
+        let on_volume = whole_mib(plan.data_bytes_max(volume)).max(MEMORY_MAX_MIN);
+        let to = on_volume.min(self.memory_plan().data_bytes_max);
+        let from = self.memory_max;
+        self.memory_max = from.min(to);
+        (to < from).then_some(Lowered { name: "memory-max", from, to })
     }
 
     /// Lowers the settings that do not fit the host, and returns them.

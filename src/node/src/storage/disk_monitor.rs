@@ -65,6 +65,8 @@ pub struct DiskState {
 pub struct DiskMonitor {
     dir: PathBuf,
     pub(crate) plan: DiskPlan,
+    /// The part of the probed free space for which a node on a tmpfs has no memory.
+    withheld_bytes: u64,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
     /// The latest measurements of the space that the node has, free or used.
@@ -123,6 +125,7 @@ impl DiskMonitor {
         Self {
             dir: config.data_dir.clone(),
             plan: config.disk_plan(),
+            withheld_bytes: config.host.withheld_bytes,
             probe: Mutex::new(probe),
             state: Mutex::new(DiskState { log_headroom_bytes: u64::MAX, ..DiskState::default() }),
             volume_samples: Mutex::new(VecDeque::from_iter(config.host.volume_bytes)),
@@ -140,7 +143,7 @@ impl DiskMonitor {
 
     fn free_bytes(&self) -> Option<u64> {
         let probe = self.probe.lock().clone();
-        probe(&self.dir).ok()
+        probe(&self.dir).ok().map(|free| free.saturating_sub(self.withheld_bytes))
     }
 
     /// Measures the space that the node has. Another program or a resized volume changes it.
@@ -195,9 +198,12 @@ impl DiskMonitor {
             Shortage::TooMuchData => "delete keys, free space",
             Shortage::NoSpace => "free space",
         };
+        let enlarge = match self.withheld_bytes {
+            0 => "enlarge the disk",
+            _ => "restart the node with more memory, of which that tmpfs gets a part",
+        };
         let detail = format!(
-            "the disk of node {node} is full: {why}; {remedy} in {} or enlarge the disk, and writes \
-             resume automatically",
+            "the disk of node {node} is full: {why}; {remedy} in {} or {enlarge}, and writes resume automatically",
             self.dir.display()
         );
         let error = Error::not_applied(ErrorKind::DiskFull, detail).group(group);
@@ -258,7 +264,11 @@ impl Storage {
         // The log grows to the size of the snapshots before it is purged again.
         let spare_bytes = data.snapshots.min(log_headroom_bytes / 2);
         let spare_bytes = spare_bytes - spare_bytes % disk.plan.segment_bytes;
-        deps.log.limit_space(SpaceLimits { kept_free_bytes, spare_bytes, is_short: free < kept_free_bytes });
+        deps.log.limit_space(SpaceLimits {
+            kept_free_bytes: kept_free_bytes + disk.withheld_bytes,
+            spare_bytes,
+            is_short: free < kept_free_bytes,
+        });
         if deps.log.is_at_space_limit() {
             disk.needs_purge.notify_one();
         }

@@ -7,6 +7,9 @@ use std::{fs, io};
 use quorate_common::config::resource_plan::DiskPlan;
 use quorate_snapshots::disk_bytes_for;
 
+/// The type of a tmpfs, from `linux/magic.h`.
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+
 /// The sizes of a node's data, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DataSizes {
@@ -45,6 +48,17 @@ pub fn volume_bytes(data_dir: &Path) -> Option<u64> {
     let stat = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok())?;
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
     (stat.f_blocks > 0).then(|| free.saturating_add(used_bytes(data_dir)))
+}
+
+/// Returns the bytes to which a data directory could grow, if it is on a tmpfs. It need not exist yet.
+pub fn tmpfs_size(data_dir: &Path) -> Option<u64> {
+    let dir = std::path::absolute(data_dir).ok()?;
+    let existing = dir.ancestors().find(|dir| dir.exists())?;
+    let stat = rustix::fs::statfs(existing).ok()?;
+    if stat.f_type != TMPFS_MAGIC || stat.f_blocks == 0 {
+        return None;
+    }
+    Some(free_bytes(existing).ok()?.saturating_add(bytes_in(data_dir)))
 }
 
 /// Returns the bytes of a node's log and snapshots.

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub use activity::Activity;
 use arc_swap::ArcSwap;
 pub use disk_monitor::{DiskMonitor, Shortage};
-pub use disk_usage::{free_bytes, volume_bytes};
+pub use disk_usage::{free_bytes, tmpfs_size, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub use generation::Generation;
 pub use identity::{ClusterMembership, Configured, IdentityFile, NodeIdentity, PendingRecovery};

@@ -9,11 +9,30 @@ fn sizes(min: u64) -> impl Strategy<Value = u64> {
 }
 
 fn config(memory: u64, volume: u64, memory_max: u64) -> Config {
-    let host = HostLimits { memory_bytes: Some(memory), volume_bytes: Some(volume) };
+    let host = HostLimits { memory_bytes: Some(memory), volume_bytes: Some(volume), ..HostLimits::default() };
     Config { id: 1, host, memory_max, ..Config::default() }
 }
 
+fn on_tmpfs(memory: u64, size: u64) -> Config {
+    let mut config = config(memory, size, u64::MAX);
+    config.host = config.host.with_tmpfs(size);
+    config.fit_to_tmpfs();
+    config.fit_to_host();
+    config
+}
+
 proptest! {
+    #[test]
+    fn process_and_tmpfs_never_exceed_the_memory(
+        memory in sizes(MEMORY_BYTES_MIN + VOLUME_BYTES_MIN), size in sizes(VOLUME_BYTES_MIN),
+    ) {
+        let config = on_tmpfs(memory, size);
+        prop_assert_eq!((config.host.check(false), problems(&config)), (Ok(()), Vec::new()));
+        let usable = size - config.host.withheld_bytes;
+        prop_assert_eq!(config.host.volume_bytes, Some(usable));
+        prop_assert!(PROCESS_BYTES + config.memory_plan().resident_bytes_max + usable <= memory);
+    }
+
     #[test]
     fn parts_never_exceed_the_memory(limit in sizes(MEMORY_BYTES_MIN), wanted in sizes(MEMORY_MAX_MIN)) {
         // Without `..`, a new part does not compile until it is counted here.
@@ -76,8 +95,7 @@ fn large_machine_lowers_nothing() {
 
 #[test]
 fn host_that_is_too_small_is_refused_with_the_minimum() {
-    let host =
-        |memory, volume| HostLimits { memory_bytes: Some(memory * MIB), volume_bytes: Some(volume * MIB) };
+    let host = |memory, volume| config(memory * MIB, volume * MIB, 0).host;
     assert!(host(47, 64).check(true).unwrap_err().to_string().contains("at least 48MiB"));
     assert!(host(48, 31).check(false).unwrap_err().to_string().contains("at least 32MiB"));
     assert_eq!((host(48, 32).check(false), host(48, 0).check(true)), (Ok(()), Ok(())));
