@@ -77,6 +77,23 @@ pub fn allocated_bytes() -> u64 {
     0
 }
 
+/// Returns the bytes of resident memory that are not allocated, but that the last trim could not release,
+/// because they share pages with allocated blocks. It costs one atomic load, and is 0 before
+/// [`configure_malloc`]. Allocations keep it up to date, and [`measure_gaps`] does so while there are none.
+pub fn gap_bytes() -> u64 {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if !runs_inline() {
+        return resident_limit::gap_bytes() as u64;
+    }
+    0
+}
+
+/// Updates [`gap_bytes`]. A server calls this periodically.
+pub fn measure_gaps() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    resident_limit::measure_gaps();
+}
+
 /// Frees the small blocks that [`Allocator`] caches for this thread, and the pooled large blocks unless one
 /// was reused since the last call. A server calls this periodically.
 pub fn free_cached_blocks() {
@@ -116,7 +133,7 @@ pub fn trim_incrementally(mut free: impl FnMut() -> bool) {
         #[cfg(all(target_os = "linux", target_env = "gnu"))]
         {
             thread_cache::free_cached();
-            glibc::trim();
+            resident_limit::trim();
         }
         if !more {
             break;

@@ -3,6 +3,9 @@
 //! When large values replace smaller ones, they cannot use the gaps that those leave in the heap. The
 //! resident size then grows as fast as the values arrive, although the allocated bytes do not. A timer would
 //! be too late for that, so the allocations themselves trigger the check.
+//!
+//! A page stays resident while any block in it is in use. The gaps that remain after a trim are therefore
+//! measured, so that the owner of the heap can store less.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -12,8 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::glibc;
 
-/// Smaller blocks are not counted, because they fit into every gap that contains a whole page.
-const COUNTED_BYTES_MIN: usize = 4 << 10;
+/// Smaller blocks are not counted, because they fit into almost every gap.
+const COUNTED_BYTES_MIN: usize = 1 << 10;
 /// The resident size is checked whenever the limit divided by this number has been requested.
 const STEP_DIVISOR: usize = 64;
 
@@ -24,6 +27,11 @@ struct ResidentLimit {
     unchecked_bytes: AtomicUsize,
     /// The lowest resident size since the last trim.
     lowest_bytes: AtomicUsize,
+    /// The resident memory outside of blocks after the last trim.
+    trimmed_gap_bytes: AtomicUsize,
+    /// The part of it that was still unused at the last check. Newer gaps do not count, because the next trim
+    /// may release them.
+    gap_bytes: AtomicUsize,
 }
 
 static LIMIT: OnceLock<ResidentLimit> = OnceLock::new();
@@ -36,6 +44,8 @@ pub(crate) fn set(bytes_max: usize) {
             bytes_max,
             unchecked_bytes: AtomicUsize::new(0),
             lowest_bytes: AtomicUsize::new(0),
+            trimmed_gap_bytes: AtomicUsize::new(0),
+            gap_bytes: AtomicUsize::new(0),
         });
     }
 }
@@ -50,6 +60,31 @@ pub(crate) fn record_request(bytes: usize) {
     }
 }
 
+pub(crate) fn gap_bytes() -> usize {
+    LIMIT.get().map_or(0, |limit| limit.gap_bytes.load(Relaxed))
+}
+
+pub(crate) fn measure_gaps() {
+    if let Some(limit) = LIMIT.get()
+        && let Some(resident) = limit.anonymous_bytes()
+    {
+        limit.update_gaps(resident);
+    }
+}
+
+/// Returns the free pages to the operating system, and measures the gaps that remain.
+pub(crate) fn trim() {
+    let allocated_before = glibc::allocated_bytes();
+    glibc::trim();
+    let Some(limit) = LIMIT.get() else { return };
+    let Some(resident) = limit.anonymous_bytes() else { return };
+    // Blocks that other threads have freed meanwhile may not have been released.
+    let allocated = allocated_before.max(glibc::allocated_bytes()) as usize;
+    limit.lowest_bytes.store(resident, Relaxed);
+    limit.trimmed_gap_bytes.store(resident.saturating_sub(allocated), Relaxed);
+    limit.update_gaps(resident);
+}
+
 impl ResidentLimit {
     #[cold]
     fn record_request(&self, bytes: usize) {
@@ -62,9 +97,15 @@ impl ResidentLimit {
         let lowest = self.lowest_bytes.fetch_min(resident, Relaxed);
         // A trim visits every free block, so one that did not help is repeated only after further growth.
         if resident.saturating_add(bytes) > self.bytes_max.max(lowest + step) {
-            glibc::trim();
-            self.lowest_bytes.store(self.anonymous_bytes().unwrap_or(resident), Relaxed);
+            trim();
+        } else {
+            self.update_gaps(resident);
         }
+    }
+
+    fn update_gaps(&self, resident: usize) {
+        let unused = resident.saturating_sub(glibc::allocated_bytes() as usize);
+        self.gap_bytes.store(unused.min(self.trimmed_gap_bytes.load(Relaxed)), Relaxed);
     }
 
     /// Returns the resident size without the pages of files, which the kernel can evict.

@@ -19,7 +19,9 @@ use crate::types::TypeConfig;
 #[derive(Debug)]
 pub struct CopyGate {
     heap_bytes_max: u64,
+    resident_bytes_max: u64,
     heap_bytes: fn() -> u64,
+    gap_bytes: fn() -> u64,
     readers: AtomicUsize,
 }
 
@@ -29,14 +31,21 @@ pub struct FrozenReader(Arc<CopyGate>);
 
 impl Default for CopyGate {
     fn default() -> Self {
-        Self::new(u64::MAX)
+        Self::new(u64::MAX, u64::MAX)
     }
 }
 
 impl CopyGate {
-    /// Creates a gate that keeps the allocated memory of the process within `heap_bytes_max`.
-    pub fn new(heap_bytes_max: u64) -> Self {
-        Self { heap_bytes_max, heap_bytes: quorate_alloc::allocated_bytes, readers: AtomicUsize::new(0) }
+    /// Creates a gate that keeps the allocated memory of the process within `heap_bytes_max`, and its sum
+    /// with the gaps in the heap within `resident_bytes_max`.
+    pub fn new(heap_bytes_max: u64, resident_bytes_max: u64) -> Self {
+        Self {
+            heap_bytes_max,
+            resident_bytes_max,
+            heap_bytes: quorate_alloc::allocated_bytes,
+            gap_bytes: quorate_alloc::gap_bytes,
+            readers: AtomicUsize::new(0),
+        }
     }
 
     /// Registers a reader that releases a frozen map as it goes, and depends on no client or peer.
@@ -47,8 +56,12 @@ impl CopyGate {
 
     /// Returns whether an entry of this many commands should wait.
     pub(super) fn is_closed(&self, commands: usize) -> bool {
+        if self.readers.load(Ordering::Relaxed) == 0 {
+            return false;
+        }
         let copied = (commands as u64 * COPIED_BYTES_PER_COMMAND).min(self.heap_bytes_max / 8);
-        self.readers.load(Ordering::Relaxed) > 0 && (self.heap_bytes)() + copied > self.heap_bytes_max
+        let needed = (self.heap_bytes)() + copied;
+        needed > self.heap_bytes_max || needed + (self.gap_bytes)() > self.resident_bytes_max
     }
 
     pub(super) async fn wait(&self, commands: usize) {
@@ -73,11 +86,19 @@ mod tests {
 
     #[test]
     fn entry_waits_only_for_a_reader_and_if_its_copies_do_not_fit() {
-        let gate = Arc::new(CopyGate { heap_bytes: || 99 << 20, ..CopyGate::new(100 << 20) });
+        let gate = Arc::new(CopyGate { heap_bytes: || 99 << 20, ..CopyGate::new(100 << 20, u64::MAX) });
         assert!(!gate.is_closed(4096));
         let reader = gate.reader();
         assert!(gate.is_closed(129) && !gate.is_closed(128));
         drop(reader);
         assert!(!gate.is_closed(4096));
+    }
+
+    #[test]
+    fn gaps_in_the_heap_leave_less_for_the_copies() {
+        let limits = CopyGate::new(100 << 20, 120 << 20);
+        let gate = Arc::new(CopyGate { heap_bytes: || 69 << 20, gap_bytes: || 50 << 20, ..limits });
+        let _reader = gate.reader();
+        assert!(gate.is_closed(129) && !gate.is_closed(128));
     }
 }

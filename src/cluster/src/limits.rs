@@ -118,6 +118,9 @@ pub const BIG_KEYS_STEP_ENTRIES: usize = 8192;
 /// The search for big keys leaves the request's timeout divided by this number for its response.
 pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
 
+/// How often a node warns that the gaps in its heap lower its memory limit.
+pub const GAP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
 /// the process's memory beyond its maps and log.
 pub const MEMORY_RELEASE_BYTES_MIN: u64 = 8 << 20;

@@ -27,6 +27,7 @@ pub(crate) struct Quotas {
 impl Quotas {
     pub(crate) async fn enforce(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
+        let mut limits_changed = self.storage.memory_limits_changed.subscribe();
         let this = &*self;
         for iteration in 0.. {
             let metadata = self.metadata.get();
@@ -58,6 +59,7 @@ impl Quotas {
             tokio::select! {
                 () = round => {}
                 _ = changed.changed() => {}
+                _ = limits_changed.changed() => {}
             }
         }
     }

@@ -144,7 +144,7 @@ impl ClusterNode {
             raft: Arc::new(raft.validate().context("Raft settings")?),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
             plan,
-            copy_gate: Arc::new(CopyGate::new(plan.heap_bytes_max)),
+            copy_gate: Arc::new(CopyGate::new(plan.heap_bytes_max, plan.resident_bytes_max)),
             appends: Arc::new(AppendTimes::new(&plan)),
             roles: tokio::sync::watch::Sender::default(),
             key_events: Arc::new(KeyEventFeed::new(&plan)),

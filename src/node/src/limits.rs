@@ -264,6 +264,8 @@ pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
 /// A full node accepts the scripts that Redis runs when its memory is full, until it exceeds its memory limit
 /// by one part in this many.
 pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
+/// The gaps in the heap are rounded up to a multiple of this, because each change is reported to the peers.
+pub const GAP_STEP_BYTES: u64 = 1 << 20;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
 /// While its replica's staleness is unknown, a local read waits for the request timeout divided by this

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use quorate_base::NodeId;
 use quorate_base::codec::{Decoder, put_value};
-use quorate_common::config::online::Capacity;
 use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
@@ -53,7 +52,7 @@ impl NodeReports {
         NodeReport {
             is_stopping: storage.is_draining(),
             disk_shortage: storage.disk.state().shortage,
-            capacity: Capacity::of(&storage.own_config),
+            capacity: storage.capacity(),
             group_bytes: storage
                 .data_groups()
                 .map(|group| (group.id(), group.quotas().memory_bytes()))
@@ -98,6 +97,7 @@ impl NodeReports {
     pub(crate) async fn run(self: Arc<Self>) {
         let storage = self.node.storage();
         let mut changes = Changes::of(storage, self.node.metadata_store());
+        let mut limits_changed = storage.memory_limits_changed.subscribe();
         let mut operations_before = 0;
         let mut active_at = Instant::now();
         loop {
@@ -115,7 +115,12 @@ impl NodeReports {
                 storage.transport.publish_report(wire::encode(|out| put_value(out, &report)));
                 self.published.send_replace(Some(report));
             }
-            if changes.within(REPORT_INTERVAL).await {
+            let has_changed = tokio::select! {
+                biased;
+                has_changed = changes.within(REPORT_INTERVAL) => has_changed,
+                _ = limits_changed.changed() => true,
+            };
+            if has_changed {
                 active_at = Instant::now();
                 storage.activity.set_idle(false);
                 // Changes come in bursts.

@@ -7,20 +7,21 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
+use quorate_common::config::units::format_bytes;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use quorate_node::errors::conflict;
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
-use quorate_node::storage::Storage;
+use quorate_node::storage::{Storage, describe_gaps};
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::limits::{
-    LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN, MEMORY_RELEASE_DIVISOR,
-    OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
+    GAP_WARNING_INTERVAL, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
+    MEMORY_RELEASE_DIVISOR, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
 
 pub(crate) struct NodeMonitor {
@@ -105,16 +106,35 @@ impl NodeMonitor {
         false
     }
 
+    /// Warns if the gaps in the heap lower the memory limit. Returns whether they do.
+    fn warn_of_gaps(&self) -> bool {
+        let gap_bytes = self.storage.capacity().gap_bytes;
+        if gap_bytes > 0 {
+            tracing::warn!(
+                limit = format_bytes(self.storage.memory_limit()),
+                memory_max = format_bytes(self.storage.config().memory_max),
+                "the node stores less than --memory-max, because {}",
+                describe_gaps(gap_bytes)
+            );
+        }
+        gap_bytes > 0
+    }
+
     /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
     /// full. It is separate from reconciliation, which may block on other nodes.
     pub(crate) async fn watch_local(self: Arc<Self>) {
         // The lowest resident memory outside maps and log since memory was last returned to the OS.
         let mut overhead_min = u64::MAX;
+        let mut next_warning = Instant::now();
         loop {
             self.storage.watch_replicas();
             self.storage.close_diverged().await;
             self.storage.check_views();
             quorate_alloc::free_cached_blocks();
+            quorate_alloc::measure_gaps();
+            if Instant::now() >= next_warning && self.warn_of_gaps() {
+                next_warning = Instant::now() + GAP_WARNING_INTERVAL;
+            }
             let used = self.storage.measure_memory();
             let overhead =
                 quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));

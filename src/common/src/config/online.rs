@@ -120,6 +120,8 @@ pub struct Capacity {
     /// The memory of its machine or container, in bytes.
     memory_bytes: Option<u64>,
     resp_connections: usize,
+    /// The gaps in its heap, in bytes, if they lower its memory limit. Otherwise 0.
+    pub gap_bytes: u64,
 }
 
 impl Capacity {
@@ -129,12 +131,15 @@ impl Capacity {
             own_memory_max: config.memory_max,
             memory_bytes: config.host.memory_bytes,
             resp_connections: config.resp_connections_ceiling.max(config.resp_connections),
+            gap_bytes: 0,
         }
     }
 
     /// Returns the node's memory limit, given that of the cluster if one is set.
     pub fn memory_max(&self, of_cluster: Option<u64>) -> u64 {
-        of_cluster.map_or(self.own_memory_max, |bytes| bytes.min(self.plan(of_cluster).data_bytes_max))
+        let plan = self.plan(of_cluster);
+        let configured = of_cluster.map_or(self.own_memory_max, |bytes| bytes.min(plan.data_bytes_max));
+        plan.limit_beside_gaps(configured, self.gap_bytes)
     }
 
     /// Returns the sizes of the node's buffers, given the memory limit of the cluster if one is set.

@@ -26,6 +26,10 @@ const BUFFER_BYTES_MIN: u64 = 16 * MIB;
 const BUFFER_DIVISOR: u64 = 10;
 /// The free blocks between the allocated ones take up to the data divided by this number.
 const FRAGMENTATION_DIVISOR: u64 = 8;
+/// The part of [`PROCESS_BYTES`] that is outside the heap, such as stacks, and so is measured like its gaps.
+const STACK_BYTES: u64 = 4 * MIB;
+/// Gaps lower `memory-max` at most to itself divided by this number.
+const LOWERED_DIVISOR_MAX: u64 = 4;
 /// A value exists this many times on its way to the map, beside the buffer of its client.
 pub const VALUE_COPIES: u64 = 4;
 /// A snapshot takes up to half as much more than its map, and the next one is written beside it.
@@ -144,6 +148,14 @@ impl MemoryPlan {
             resident_bytes_max: heap_bytes_max + data_bytes_max / FRAGMENTATION_DIVISOR,
             retained_bytes: memory_max.min((heap_bytes_max - memory_max) / 2),
         }
+    }
+
+    /// Returns the part of `memory_max` that fits beside these gaps in the heap. They get only half of the
+    /// memory for fragmentation, because they grow further before they are measured again.
+    pub fn limit_beside_gaps(&self, memory_max: u64, gap_bytes: u64) -> u64 {
+        let available = self.data_bytes_max + self.data_bytes_max / FRAGMENTATION_DIVISOR / 2 + STACK_BYTES;
+        let excess = memory_max.saturating_add(gap_bytes).saturating_sub(available);
+        memory_max.saturating_sub(excess.min(gap_bytes)).max(memory_max / LOWERED_DIVISOR_MAX)
     }
 
     /// Returns the memory that a node needs to allow this `memory-max`.

@@ -47,7 +47,7 @@ impl NodeInner {
         let help = "Memory used by the maps and the log, in bytes.";
         scrape.gauge("quorate_memory_bytes", help).value(self.storage.memory_bytes());
         let help = "Memory limit of the node, in bytes.";
-        scrape.gauge("quorate_memory_max_bytes", help).value(self.storage.config().memory_max);
+        scrape.gauge("quorate_memory_max_bytes", help).value(self.storage.memory_limit());
 
         let clients = &self.client_memory;
         scrape.gauge("quorate_client_memory_bytes", "Bytes in client buffers.").value(clients.used());

@@ -317,6 +317,8 @@ impl Storage {
         let mut written_before = 0;
         loop {
             self.poll_disk();
+            // A follower admits no writes, and this is its only task that runs often while the log grows.
+            self.check_gaps();
             let log_failure =
                 deps.log.health().err().map(|error| format!("the log cannot be written any more: {error}"));
             // Require two consecutive failures, and skip the check while the identity file is being replaced:

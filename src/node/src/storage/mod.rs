@@ -5,6 +5,7 @@ mod disk_monitor;
 mod disk_usage;
 mod frozen_views;
 mod generation;
+mod heap_gaps;
 pub mod identity;
 mod replica_registry;
 mod saves;
@@ -23,6 +24,7 @@ pub use disk_monitor::{DiskMonitor, Shortage};
 pub use disk_usage::{free_bytes, tmpfs_size, volume_bytes};
 pub use frozen_views::{Frozen, FrozenView, FrozenViews, Purpose};
 pub use generation::Generation;
+pub use heap_gaps::describe_gaps;
 pub use identity::{ClusterMembership, Configured, IdentityFile, NodeIdentity, PendingRecovery};
 use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId, blocking};
@@ -58,6 +60,8 @@ pub struct MemoryUsage {
     pub peak_bytes: u64,
     /// The resident set size of the process, if it is known.
     pub resident_bytes: Option<u64>,
+    /// The part of `resident_bytes` that is free, but cannot be returned to the operating system.
+    pub gap_bytes: u64,
     /// The physical memory of the machine, if it is known.
     pub system_bytes: Option<u64>,
 }
@@ -105,6 +109,10 @@ pub struct Storage {
     map_bytes: AtomicU64,
     /// The highest value of `memory` so far.
     peak_bytes: AtomicU64,
+    /// The gaps in the heap, in bytes, if they lower the memory limit. Otherwise 0.
+    gap_bytes: AtomicU64,
+    /// Signalled when the gaps change the memory limit of this node, or a peer reports another capacity.
+    pub memory_limits_changed: watch::Sender<()>,
     /// The sum of all [`TransferCharge`]s.
     charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
@@ -147,6 +155,8 @@ impl Storage {
             memory: AtomicU64::new(0),
             map_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),
+            gap_bytes: AtomicU64::new(0),
+            memory_limits_changed: watch::Sender::new(()),
             charged_bytes: Arc::default(),
             log_failed: AtomicBool::new(false),
             check_disk: Notify::new(),
@@ -256,6 +266,7 @@ impl Storage {
             map_bytes: self.map_bytes.load(Ordering::Relaxed).min(used_bytes),
             peak_bytes: self.peak_bytes.load(Ordering::Relaxed).max(used_bytes),
             resident_bytes: quorate_alloc::resident_bytes(),
+            gap_bytes: quorate_alloc::gap_bytes(),
             system_bytes: system_memory_bytes(),
         }
     }
@@ -312,7 +323,7 @@ impl Storage {
 
     /// Returns whether this node is at its memory limit, leads data groups, and can evict from none of them.
     pub fn is_out_of_memory(&self) -> bool {
-        if self.memory_bytes() < self.config().memory_max {
+        if self.memory_bytes() < self.memory_limit() {
             return false;
         }
         let mut led = self.data_groups().filter(|group| group.leads()).peekable();

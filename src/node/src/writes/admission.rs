@@ -31,7 +31,7 @@ use crate::memory_shares::group_quota;
 use crate::metadata::META_GROUP;
 use crate::routing::Router;
 use crate::rpc::Declined;
-use crate::storage::Shortage;
+use crate::storage::{Shortage, describe_gaps};
 
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
     or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
@@ -74,10 +74,16 @@ impl Admission {
 
     /// Records the capacities that other nodes have reported.
     pub fn record_capacities(&self, reported: impl IntoIterator<Item = (NodeId, Capacity)>) {
-        self.capacities.lock().extend(reported);
+        let mut has_changed = false;
+        for (node, capacity) in reported {
+            has_changed |= self.capacities.lock().insert(node, capacity) != Some(capacity);
+        }
         let own = self.router.storage.config().memory_max;
         self.has_smaller_peer
             .store(self.memory_limits().values().any(|&limit| limit < own), Ordering::Relaxed);
+        if has_changed {
+            self.router.storage.memory_limits_changed.send_replace(());
+        }
     }
 
     /// Rejects a write if this node's disk has failed or is full, most voters' disks are full, or the memory
@@ -123,7 +129,7 @@ impl Admission {
     fn fullest_node(&self, group: GroupId) -> NodeMemory {
         let storage = &self.router.storage;
         let own =
-            NodeMemory { node: storage.id, used: storage.memory_bytes(), limit: storage.config().memory_max };
+            NodeMemory { node: storage.id, used: storage.memory_bytes(), limit: storage.memory_limit() };
         let Some(metadata) =
             self.has_smaller_peer.load(Ordering::Relaxed).then(|| self.router.metadata()).flatten()
         else {
@@ -155,6 +161,7 @@ impl Admission {
         if replica.quotas().take_growth(MEMORY_REMEASURE_BYTES) {
             self.router.storage.measure_memory();
         }
+        self.router.storage.check_gaps();
         let NodeMemory { node, used, limit } = self.fullest_node(replica.id());
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
@@ -164,7 +171,8 @@ impl Admission {
             if bytes > available && replica.quotas().are_known() {
                 let detail = format!(
                     "a value of {bytes} bytes does not fit into the memory of node {node}, which uses {used} of \
-                     {limit} bytes; {MEMORY_REMEDIES}"
+                     {limit} bytes; {}",
+                    self.memory_remedies(node)
                 );
                 return Err(Declined::Error(
                     Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id()),
@@ -192,9 +200,25 @@ impl Admission {
             return Err(Declined::NotLeader(None));
         }
         let detail = format!(
-            "node {node} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {MEMORY_REMEDIES}"
+            "node {node} uses {used} bytes, its memory limit is {limit}, and no key can be evicted; {}",
+            self.memory_remedies(node)
         );
         Err(Declined::Error(Error::not_applied(ErrorKind::QuotaExceeded, detail).group(replica.id())))
+    }
+
+    fn memory_remedies(&self, node: NodeId) -> String {
+        let gap_bytes = if node == self.router.id {
+            self.router.storage.capacity().gap_bytes
+        } else {
+            self.capacities.lock().get(&node).map_or(0, |capacity| capacity.gap_bytes)
+        };
+        if gap_bytes == 0 {
+            return MEMORY_REMEDIES.to_owned();
+        }
+        format!(
+            "the limit is below --memory-max, because {}; deleting large values or an eviction policy also helps",
+            describe_gaps(gap_bytes)
+        )
     }
 
     /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction
@@ -237,12 +261,12 @@ impl Admission {
         nodes.iter().filter_map(limit_of).min()
     }
 
-    /// Returns the `memory-max` of this node, and of the other nodes whose capacity is known.
+    /// Returns the memory limit of this node, and of the other nodes whose capacity is known.
     pub fn memory_limits(&self) -> BTreeMap<NodeId, u64> {
         let storage = &self.router.storage;
         let others = self.capacities.lock();
         let others = others.iter().map(|(&node, capacity)| (node, storage.memory_max_of(capacity)));
-        others.chain([(storage.id, storage.config().memory_max)]).collect()
+        others.chain([(storage.id, storage.memory_limit())]).collect()
     }
 
     /// Fails with `disk-full` unless a majority of the group's voters has the disk space for a write.

@@ -143,13 +143,14 @@ fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
 }
 
 fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
-    let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, system_bytes } =
+    let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, gap_bytes, system_bytes } =
         call.node.storage().memory_usage();
     let mut lines = Vec::from(size_lines("used_memory", used_bytes));
     if let Some(resident) = resident_bytes {
         lines.extend(size_lines("used_memory_rss", resident));
         lines.push(format!("mem_fragmentation_ratio:{:.2}", ratio(resident, used_bytes)));
         lines.push(line("mem_fragmentation_bytes", i128::from(resident) - i128::from(used_bytes)));
+        lines.push(line("allocator_frag_bytes", gap_bytes));
     }
     lines.extend(size_lines("used_memory_peak", peak_bytes));
     lines.extend([

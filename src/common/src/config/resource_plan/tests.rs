@@ -102,6 +102,23 @@ fn host_that_is_too_small_is_refused_with_the_minimum() {
 }
 
 #[test]
+fn data_on_a_tmpfs_is_evicted_before_the_volume_is_full() {
+    let config = on_tmpfs(128 * MIB, 12 << 30);
+    assert_eq!((config.host.volume_bytes, config.memory_max), (Some(72 * MIB), 16 * MIB));
+    assert_eq!(on_tmpfs(1 << 30, 12 << 30).memory_max, 172 * MIB);
+    let refusal = on_tmpfs(79 * MIB, 12 << 30).host.check(false).unwrap_err().to_string();
+    assert!(refusal.contains("tmpfs") && refusal.contains("at least 80MiB"), "{refusal}");
+}
+
+#[test]
+fn gaps_lower_the_limit_only_if_they_do_not_fit_beside_the_data() {
+    let plan = MemoryPlan::new(Some(256 * MIB), u64::MAX);
+    let limit = |memory_max, gaps| plan.limit_beside_gaps(memory_max * MIB, gaps * MIB) / MIB;
+    assert_eq!([limit(176, 0), limit(176, 15), limit(176, 80), limit(176, 200)], [176, 176, 111, 44]);
+    assert_eq!([limit(100, 80), limit(100, 110)], [100, 81]);
+}
+
+#[test]
 fn limits_page_shows_the_plan() {
     let page = include_str!("../../../../../docs/reference/limits.md");
     for limit in [128 * MIB, 256 * MIB, 512 * MIB, 1 << 30, 4 << 30] {

@@ -1,0 +1,54 @@
+//! Lowers the node's memory limit while the gaps in its heap leave less memory than `memory-max`
+//! (`docs/design/memory.md`).
+//!
+//! The lower limit reaches the leaders like that of a smaller node. They evict keys or refuse writes, so the
+//! gaps never affect how the log is applied.
+
+use std::sync::atomic::Ordering;
+
+use quorate_common::config::online::Capacity;
+use quorate_common::config::units::format_bytes;
+
+use crate::Storage;
+use crate::limits::GAP_STEP_BYTES;
+
+/// Returns the reason for a lowered memory limit, and the remedies.
+pub fn describe_gaps(gap_bytes: u64) -> String {
+    format!(
+        "{} of its memory are gaps that removed values have left between the others (fragmentation); restart \
+         the node to close the gaps, or give it more memory",
+        format_bytes(gap_bytes)
+    )
+}
+
+impl Storage {
+    /// Returns the memory limit in effect: `memory-max`, or less if the heap is fragmented.
+    pub fn memory_limit(&self) -> u64 {
+        let gap_bytes = self.gap_bytes.load(Ordering::Relaxed);
+        self.replicas.deps().plan.limit_beside_gaps(self.config.load().memory_max, gap_bytes)
+    }
+
+    /// Returns what this node can provide now.
+    pub fn capacity(&self) -> Capacity {
+        let mut capacity = Capacity::of(&self.own_config);
+        capacity.gap_bytes = self.gap_bytes.load(Ordering::Relaxed);
+        capacity
+    }
+
+    /// Adapts the memory limit to the allocator's last measurement. It is cheap enough for every write.
+    pub fn check_gaps(&self) {
+        let plan = &self.replicas.deps().plan;
+        let memory_max = self.config.load().memory_max;
+        let gap_bytes = quorate_alloc::gap_bytes().next_multiple_of(GAP_STEP_BYTES);
+        // New data can often use the gaps, as when a follower replaces its map with a snapshot. They count
+        // only once the heap has really grown too large, and then until `memory-max` fits again.
+        let counted_before = self.gap_bytes.load(Ordering::Relaxed);
+        let counts = plan.limit_beside_gaps(memory_max, gap_bytes) < memory_max
+            && (counted_before > 0 || quorate_alloc::allocated_bytes() + gap_bytes > plan.heap_bytes_max);
+        let counted = if counts { gap_bytes } else { 0 };
+        if counted != counted_before {
+            self.gap_bytes.store(counted, Ordering::Relaxed);
+            self.memory_limits_changed.send_replace(());
+        }
+    }
+}
