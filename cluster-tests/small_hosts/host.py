@@ -11,6 +11,7 @@ from support.resp import Connection, is_error
 MIB = 1 << 20
 PIPELINE_BYTES = 256 << 10
 PIPELINE_COMMANDS_MAX = 1000
+READ_PIPELINE_COMMANDS = 200
 # Random bytes, so that neither values nor snapshots compress.
 NOISE = random.Random(1).randbytes(16 * MIB)
 
@@ -69,6 +70,12 @@ def write(port, numbers, size, keys=None):
             if errors := [reply for reply in replies if is_error(reply)]:
                 return errors
     return []
+
+
+def read(port, numbers):
+    with Connection(port) as connection:
+        for first in range(0, len(numbers), READ_PIPELINE_COMMANDS):
+            connection.pipeline([("GET", f"key:{n}") for n in numbers[first : first + READ_PIPELINE_COMMANDS]])
 
 
 def data_groups(node):

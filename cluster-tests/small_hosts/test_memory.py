@@ -6,17 +6,20 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from small_hosts.host import MIB, Container, await_identical, data_groups, value_of, write
+from small_hosts.host import MIB, Container, await_identical, data_groups, mount_volume, read, value_of, write
 from support.cluster import Cluster, Redis
 from support.processes import wait_until
 from support.resp import Connection, call
 
-# Files in memory would count towards the limit, and could not be evicted.
+# Files in memory would take a part of the limit.
 pytestmark = pytest.mark.on_disk
 
 LIMITS_MIB = [128, 256, 512]
 # What a key takes in addition to its value, at least.
 KEY_BYTES = 24
+# The numbers of the keys with values of 2 kB, and of those with 20 kB that replace them.
+SMALL_KEYS = range(76_000)
+LARGE_KEYS = range(100_000, 120_000)
 
 
 def mapped_bytes(node):
@@ -154,6 +157,93 @@ def test_many_writers_on_a_full_cache(testbed, clients, size):
     with ThreadPoolExecutor(clients) as threads:
         list(threads.map(client, range(clients)))
     assert (container.kills(), call(node.resp, "SET", "key", "value")) == (0, "OK")
+
+
+def start_for_fragmentation(testbed, limits_mib, policy):
+    """Node 1 leads all groups, and has a cache full of values of 2 kB."""
+    flags = ["--maxmemory-policy", policy, "--memory-max", "176MiB"]
+    cluster = Cluster(testbed, size=len(limits_mib), groups=len(limits_mib), flags=flags, timeout_s=180)
+    containers = [Container(node, limit) for node, limit in zip(cluster.nodes, limits_mib)]
+    leader = cluster.start().node(1)
+    for group in data_groups(leader):
+        leader.make_leader(group)
+    assert write(leader.resp, SMALL_KEYS, 2000) == []
+    return cluster, containers
+
+
+@contextlib.contextmanager
+def no_node_killed(containers):
+    """Reports a kill instead of the broken connection that it causes."""
+    try:
+        yield
+    finally:
+        assert [container.kills() for container in containers] == [0] * len(containers)
+    nodes = [container.node for container in containers]
+    print(f"\npeaks of anonymous memory in MiB: {[(node.peak_rss() - mapped_bytes(node)) // MIB for node in nodes]}")
+
+
+# With unequal limits, only a follower is short of memory.
+FRAGMENTED_LIMITS_MIB = [[256], [256] * 3, [512, 512, 256]]
+
+
+@pytest.mark.parametrize("popular_one_in", [4, 2])
+@pytest.mark.parametrize("limits_mib", FRAGMENTED_LIMITS_MIB, ids=str)
+def test_fragmented_node_evicts(testbed, limits_mib, popular_one_in):
+    cluster, containers = start_for_fragmentation(testbed, limits_mib, "allkeys-lru")
+    leader, smallest = cluster.nodes[0], cluster.nodes[-1]
+    with no_node_killed(containers):
+        for first in range(0, len(LARGE_KEYS), 1000):
+            if first == 2000:
+                # A snapshot retains the evicted values, while the gaps grow.
+                for node in cluster.nodes:
+                    call(node.resp, "BGSAVE")
+            read(leader.resp, SMALL_KEYS[::popular_one_in])
+            assert write(leader.resp, LARGE_KEYS[first : first + 1000], 20_000) == []
+        await_identical(cluster.nodes)
+    assert "the node stores less than --memory-max" in smallest.output()
+    assert leader.api("GET", "/v1/cluster/nodes/1")["memory_bytes"] > 88 * MIB, "half of the cache stays in use"
+
+
+@pytest.mark.parametrize("limits_mib", FRAGMENTED_LIMITS_MIB, ids=str)
+def test_fragmented_node_refuses_writes(testbed, limits_mib):
+    cluster, containers = start_for_fragmentation(testbed, limits_mib, "noeviction")
+    leader = cluster.node(1)
+    with no_node_killed(containers), Connection(leader.resp) as connection:
+        for first in range(0, len(SMALL_KEYS), 1000):
+            connection.call("DEL", *(f"key:{n}" for n in SMALL_KEYS[first : first + 1000] if n % 4))
+        error = write(leader.resp, LARGE_KEYS, 20_000)[0]
+        print(error)
+        assert error.startswith("-OOM") and "fragmentation" in error and "restart" in error
+        assert call(leader.resp, "EXISTS", *(f"key:{n}" for n in SMALL_KEYS[::4])) == len(SMALL_KEYS) // 4
+        await_identical(cluster.nodes)
+    with no_node_killed(containers):
+        for node in cluster.nodes:
+            node.kill()
+            node.restart()
+        wait_until("the restarts have closed the gaps", lambda: write(leader.resp, LARGE_KEYS[:5000], 20_000) == [])
+
+
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+@pytest.mark.parametrize("limit_mib", [128, 512])
+def test_data_directory_on_a_tmpfs(testbed, limit_mib, policy):
+    cluster = Cluster(testbed, size=1, groups=1, flags=["--maxmemory-policy", policy])
+    node = cluster.node(1)
+    mount_volume(node, 4096)
+    containers = [Container(node, limit_mib)]
+    cluster.start()
+    numbers = range(2 * limit_mib * MIB // 10_000)
+    with no_node_killed(containers):
+        assert write(node.resp, numbers, 10_000, keys=100) == []
+        errors = write(node.resp, numbers, 10_000)
+        assert bool(errors) == (policy == "noeviction") and all(error.startswith("-OOM") for error in errors), errors
+        assert call(node.resp, "DBSIZE") * 10_000 > limit_mib * MIB // 10
+        memory_max = call(node.resp, "CONFIG", "GET", "maxmemory")
+        node.kill()
+        node.restart()
+        assert call(node.resp, "CONFIG", "GET", "maxmemory") == memory_max
+        call(node.resp, "FLUSHALL")
+        wait_until("writes resume", lambda: call(node.resp, "SET", "key", "value"))
+        assert write(node.resp, numbers, 10_000, keys=100) == []
 
 
 def test_read_that_does_not_fit_is_refused(testbed):
