@@ -218,6 +218,7 @@ def test_fragmented_node_refuses_writes(testbed, limits_mib):
         await_identical(cluster.nodes)
     with no_node_killed(containers):
         for node in cluster.nodes:
+            call(node.resp, "SAVE")
             node.kill()
             node.restart()
         wait_until("the restarts have closed the gaps", lambda: write(leader.resp, LARGE_KEYS[:5000], 20_000) == [])

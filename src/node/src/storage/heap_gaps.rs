@@ -15,8 +15,8 @@ use crate::limits::GAP_STEP_BYTES;
 /// Returns the reason for a lowered memory limit, and the remedies.
 pub fn describe_gaps(gap_bytes: u64) -> String {
     format!(
-        "{} of its memory are gaps that removed values have left between the others (fragmentation); restart \
-         the node to close the gaps, or give it more memory",
+        "{} of its memory are gaps that removed values have left between the others (fragmentation); send \
+         SAVE to the node and restart it to close the gaps, or give it more memory",
         format_bytes(gap_bytes)
     )
 }
