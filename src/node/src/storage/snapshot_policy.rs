@@ -137,8 +137,10 @@ impl Policy {
         let bytes = bytes.min(stats.headroom_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
-        let worth =
-            stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR || stats.is_mostly_obsolete();
+        let has_halved = stats.map_bytes < stats.snapshot_bytes / 2;
+        let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR
+            || has_halved
+            || stats.is_mostly_obsolete();
         let urgency = if worth { by_log.max(by_time) } else { by_log };
         (urgency >= 1.0).then_some(urgency)
     }
@@ -157,7 +159,14 @@ mod tests {
 
     fn stats(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> GroupStats {
         let waited = Duration::from_secs(waited);
-        GroupStats { headroom_bytes: u64::MAX, new_bytes, snapshot_bytes, waited, ..GroupStats::default() }
+        GroupStats {
+            headroom_bytes: u64::MAX,
+            new_bytes,
+            snapshot_bytes,
+            map_bytes: snapshot_bytes,
+            waited,
+            ..GroupStats::default()
+        }
     }
 
     #[test]
@@ -194,6 +203,8 @@ mod tests {
         };
         assert!(due(0, 1, 600) && due(0, 0, 600) && due(29 << 20, 1, 600));
         assert!(!due(0, 1, 599) && !due(30 << 20, 1, 600));
+        let last_keys_deleted = GroupStats { map_bytes: 0, ..stats(1, 6400, 600) };
+        assert_eq!(POLICY.urgency(&last_keys_deleted), Some(1.0));
     }
 
     #[test]
