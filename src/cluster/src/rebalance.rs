@@ -312,13 +312,20 @@ impl Rebalancer {
             let mut groups = metadata.groups.values().filter(|voters| voters.contains(&node));
             groups.any(|voters| connectivity.is_impaired(node, voters))
         };
+        // While DNS caches have the old addresses of new pods, those pods cannot reach each other. If one of
+        // them led a group, the clients of the other would get errors.
+        let is_new_and_hidden = |node: NodeId| {
+            node != self.storage.id
+                && !connectivity.accepts_connections(node)
+                && !metadata.groups.values().any(|voters| voters.contains(&node))
+        };
         let trust = |node: NodeId| match uptimes.get(&node) {
             // Either its failure has not been detected yet, or it has its data directory back.
             _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
             _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
             Some(uptime) if uptime.is_lost(now_ms, self.storage.config().replace_after) => NodeTrust::Lost,
-            _ if is_impaired(node) => NodeTrust::Suspect,
+            _ if is_impaired(node) || is_new_and_hidden(node) => NodeTrust::Suspect,
             Some(uptime)
                 if uptime.is_settled(now_ms) && has_free_space(node) && metadata.may_join_groups(node) =>
             {

@@ -369,6 +369,12 @@ impl Connectivity {
         self.0.contains_key(&node) && !self.far_faster_than(node, voters).is_empty()
     }
 
+    /// Returns whether another node can open a direct connection to `node`. Two nodes without that have no
+    /// route to each other, because a relay must connect to one of them.
+    pub fn accepts_connections(&self, node: NodeId) -> bool {
+        self.0.values().any(|links| links.get(&node).is_some_and(|link| link.direct_ms.is_some()))
+    }
+
     /// Either end may open the connection, because the other can use it in reverse.
     fn between(&self, one: NodeId, other: NodeId) -> Option<u32> {
         if one == other {
@@ -512,5 +518,17 @@ mod tests {
         let mut star = Mesh::of(5);
         star.run(30, |from, to| (from == 5 || to == 5).then_some(1));
         assert_eq!((star.impaired(1), star.route(1, 2)), (vec![1, 2, 3, 4], Route::Relay(5)));
+    }
+
+    #[test]
+    fn nodes_that_accept_no_connections_cannot_reach_each_other() {
+        let mut mesh = Mesh::of(5);
+        mesh.run(50, |_, to| (to <= 3).then_some(1));
+        assert_eq!(mesh.0[&4].link(5).round_trip_ms, None);
+        let connectivity = mesh.0[&1].connectivity();
+        assert_eq!(
+            [1, 3, 4, 5].map(|node| connectivity.accepts_connections(node)),
+            [true, true, false, false]
+        );
     }
 }
