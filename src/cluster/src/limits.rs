@@ -174,6 +174,9 @@ pub const SENTINEL_IMPAIRED_MAX: Duration = Duration::from_secs(2);
 /// How long a query, or a master that has resigned, waits for a change of the Sentinel master to arrive.
 pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
 
+/// How long clients may cache a node's IP address: the 30 s of Kubernetes's DNS, and those of a JVM.
+pub const DNS_CACHE_TTL_MAX: Duration = Duration::from_secs(60);
+
 /// The polling interval during [`SENTINEL_SWITCH_WAIT`].
 pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 

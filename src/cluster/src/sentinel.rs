@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_base::NodeId;
@@ -26,7 +27,7 @@ use crate::admin_requests::AdminRequest;
 use crate::changes::Changes;
 use crate::health::status::Status;
 use crate::limits::{
-    SENTINEL_CHECK_INTERVAL, SENTINEL_IMPAIRED_MAX, SENTINEL_POLL, SENTINEL_SWITCH_WAIT,
+    DNS_CACHE_TTL_MAX, SENTINEL_CHECK_INTERVAL, SENTINEL_IMPAIRED_MAX, SENTINEL_POLL, SENTINEL_SWITCH_WAIT,
     SENTINEL_UNREADY_MAX, VIEW_TIMEOUT,
 };
 
@@ -65,6 +66,8 @@ pub struct SentinelNode {
 pub(crate) struct SentinelState {
     is_ready: bool,
     is_stopping: bool,
+    /// For how long the node has run, up to [`DNS_CACHE_TTL_MAX`].
+    uptime: Duration,
     /// The master in the node's copy of the metadata.
     master: Option<NodeId>,
 }
@@ -76,6 +79,7 @@ pub struct Sentinel {
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     status: Arc<Status>,
+    started_at: Instant,
     has_resigned: AtomicBool,
     /// The master, if its links are impaired, and since when.
     impaired: Mutex<Option<(NodeId, Instant)>>,
@@ -89,6 +93,7 @@ impl Sentinel {
             metadata: node.metadata_store().clone(),
             admin,
             status,
+            started_at: Instant::now(),
             has_resigned: AtomicBool::new(false),
             impaired: Mutex::default(),
         }
@@ -283,7 +288,9 @@ impl Sentinel {
         let mut states = self.query_states(candidates).await;
         states.retain(|(_, state)| !state.is_stopping && (state.is_ready || !is_usable));
         let best = states.iter().max_by_key(|(node, state)| {
-            (state.is_ready, !self.is_impaired(*node), *node == self.storage.id, Reverse(*node))
+            // Clients may still resolve the name of a restarted node to its previous IP address.
+            let uptime = master.map(|_| state.uptime);
+            (state.is_ready, !self.is_impaired(*node), uptime, *node == self.storage.id, Reverse(*node))
         });
         best.map(|(node, _)| *node)
     }
@@ -298,6 +305,7 @@ impl Sentinel {
         SentinelState {
             is_ready: self.status.serving().ready,
             is_stopping: self.is_stopping(),
+            uptime: self.started_at.elapsed().min(DNS_CACHE_TTL_MAX),
             master: self.metadata.get().and_then(|metadata| metadata.sentinel_master),
         }
     }
