@@ -10,6 +10,7 @@ use quorate_cli_base::error::{Exit, Failure, Subject};
 use quorate_cli_base::output::{confirm, needs_confirmation};
 use quorate_cli_base::progress::{Progress, Unit};
 use quorate_cli_base::text_format::plural;
+use quorate_cluster::limits::META_VOTERS_TARGET;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeView};
 use quorate_common::health::named;
 use quorate_util::outcome::Outcome;
@@ -71,10 +72,23 @@ pub(crate) enum NodeCommand {
         /// Peer addresses of the nodes that stay, as `node list -o json` shows them
         #[arg(long, required = true, value_name = "HOST:PORT,…", value_delimiter = ',')]
         keep: Vec<String>,
+        /// Do one step only. Clients see no error if you stop the nodes between the two
+        #[arg(long, value_enum)]
+        step: Option<ScaleDownStep>,
         /// Do not prompt for confirmation
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// A node that is removed while it runs can no longer forward its clients' requests, whereas one that is
+/// stopped as a member shuts down gracefully.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub(crate) enum ScaleDownStep {
+    /// Move all replicas and votes off the nodes
+    Drain,
+    /// Wait until the nodes have stopped, and remove them
+    Remove,
 }
 
 pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result<(), Failure> {
@@ -86,7 +100,7 @@ pub(crate) async fn run(mut session: ApiSession, command: NodeCommand) -> Result
         NodeCommand::OkToStop { id } => ok_to_stop(session, id).await,
         NodeCommand::Drain { ids, undo } => drain(&mut session, &ids, !undo).await,
         NodeCommand::Remove { ids, drain, yes } => remove(session, &ids, drain, yes).await,
-        NodeCommand::ScaleDown { keep, yes } => scale_down(session, &keep, yes).await,
+        NodeCommand::ScaleDown { keep, step, yes } => scale_down(session, &keep, step, yes).await,
     }
 }
 
@@ -105,14 +119,62 @@ async fn ok_to_stop(mut session: ApiSession, id: NodeId) -> Result<(), Failure> 
         .suggest_command("status"))
 }
 
-async fn scale_down(mut session: ApiSession, keep: &[String], yes: bool) -> Result<(), Failure> {
+async fn scale_down(
+    mut session: ApiSession,
+    keep: &[String],
+    step: Option<ScaleDownStep>,
+    yes: bool,
+) -> Result<(), Failure> {
     let response = session.client.call(status::request()).await?;
     let cluster: ClusterView = response.read()?;
     let leaving = leaving_nodes(&cluster.nodes, cluster.replication_factor, keep)?;
     if leaving.is_empty() {
         return session.output.response(&response, || Ok("no node needs to be removed".to_owned()));
     }
-    remove(session, &leaving, true, yes).await
+    match step {
+        None => remove(session, &leaving, true, yes).await,
+        Some(ScaleDownStep::Drain) => {
+            if cluster.nodes.len() - leaving.len() < META_VOTERS_TARGET {
+                let detail = format!(
+                    "group 0 keeps {META_VOTERS_TARGET} voters until they are removed, so stopping the nodes would \
+                     cost it its quorum; keep more nodes, or omit --step"
+                );
+                return Err(Failure::new(Exit::Conflict, "Too few nodes would stay", detail));
+            }
+            drain(&mut session, &leaving, true).await?;
+            let votes =
+                |cluster: &ClusterView, id| cluster.groups.iter().any(|group| group.voters.contains(&id));
+            wait_while(&session, &leaving, "still voting in group 0", votes).await
+        }
+        Some(ScaleDownStep::Remove) => {
+            let runs = |cluster: &ClusterView, id| find(cluster, id).is_ok_and(NodeView::is_up);
+            wait_while(&session, &leaving, "still running", runs).await?;
+            remove(session, &leaving, false, yes).await
+        }
+    }
+}
+
+/// Waits until `condition` holds for none of the nodes. `state` describes it.
+async fn wait_while(
+    session: &ApiSession,
+    ids: &[NodeId],
+    state: &str,
+    condition: impl Fn(&ClusterView, NodeId) -> bool,
+) -> Result<(), Failure> {
+    let mut wait = session.change_wait();
+    loop {
+        let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
+        let remaining: Vec<NodeId> = ids.iter().copied().filter(|&id| condition(&cluster, id)).collect();
+        if remaining.is_empty() {
+            return Ok(());
+        }
+        let detail = format!("{state}: {}", named("node", &remaining));
+        if !wait.keep_waiting(&detail) {
+            return Err(Failure::new(Exit::Unknown, "Timed out waiting for the nodes", detail)
+                .suggest_command("status"));
+        }
+        sleep(POLL).await;
+    }
 }
 
 /// Returns the nodes whose peer address is not in `keep`. Fails if the others cannot take over their
