@@ -101,6 +101,17 @@ impl Sources {
         }
     }
 
+    /// With `--auto-id`, prepares the data directory of a removed node for a new one. Returns where its
+    /// files are now.
+    pub(crate) fn set_aside_removed_node(&self, redis: &Translation) -> Result<Option<PathBuf>, Failure> {
+        let config = self.settings(redis)?.0.node;
+        if !config.auto_id {
+            return Ok(None);
+        }
+        quorate_node::set_aside_removed_node(&config.data_dir)
+            .map_err(|error| Failure::error("The node cannot start", format!("{error:#}")))
+    }
+
     fn read(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let env = |name: &str| std::env::var(name).ok();
         let (mut settings, mut all) =

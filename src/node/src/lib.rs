@@ -95,7 +95,7 @@ pub use resp_bridge::{
     ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands, RespBridge,
 };
 use storage::Storage;
-pub use storage::identity::stored_node;
+pub use storage::identity::{set_aside_removed_node, stored_node};
 pub use storage::{MemoryUsage, TransferCharge};
 pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;

@@ -56,6 +56,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 /// Runs a node with the settings from these sources.
 pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     let redis = sources.redis()?;
+    let set_aside = sources.set_aside_removed_node(&redis)?;
     let (mut settings, mut sources) = sources.settings(&redis)?;
     let lowered = host::fit(&mut settings.node, &mut sources).map_err(crate::config::invalid_config)?;
     settings.node.sources = sources;
@@ -66,6 +67,9 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     let exporter = logging::start(&settings, runtime.handle())?;
     for warning in crate::config::environment_warnings().iter().chain(&redis.warnings).chain(&lowered) {
         warn!("{warning}");
+    }
+    if let Some(dir) = set_aside {
+        warn!(dir = %dir.display(), "joining as a new node; the files of the removed one can be deleted");
     }
     host::log_plan(&settings.node);
     for (reason, names) in &redis.unnecessary {

@@ -122,13 +122,7 @@ impl ReplicaGc {
             return;
         }
         if group == META_GROUP {
-            self.storage.fail(format!(
-                "node {} was removed from its cluster; to join again as a new node, delete its data directory {} \
-                 (in Kubernetes, the pod's PersistentVolumeClaim and then the pod), and start it with a new --id \
-                 or with --auto-id",
-                self.storage.id,
-                self.storage.config().data_dir.display()
-            ));
+            self.stop_removed_node().await;
             return self.storage.replicas.close(group).await;
         }
         let excluded = self.is_excluded(group);
@@ -140,6 +134,25 @@ impl ReplicaGc {
             }
             Err(error) => tracing::warn!(group, "failed to delete the replica's data: {error:#}"),
         }
+    }
+
+    async fn stop_removed_node(&self) {
+        // A deposed leader may not know a new node, so only a leader with a quorum can cost it its data.
+        let is_certain = self.is_excluded(META_GROUP).await;
+        if is_certain && let Err(error) = self.storage.identity.lock().set_removed() {
+            tracing::warn!("failed to record the removal of this node: {error:#}");
+        }
+        let config = self.storage.config();
+        let remedy = if config.auto_id && is_certain {
+            "at its next start it sets its data aside, and joins as a new node".to_owned()
+        } else {
+            format!(
+                "to join again as a new node, delete its data directory {}, and start it with a new --id or with \
+                 --auto-id",
+                config.data_dir.display()
+            )
+        };
+        self.storage.fail(format!("node {} was removed from its cluster; {remedy}", self.storage.id));
     }
 
     async fn is_excluded(&self, group: GroupId) -> bool {

@@ -37,6 +37,9 @@ pub struct NodeIdentity {
     /// not start while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<String>,
+    /// Whether the leader of the meta group has confirmed that the node was removed from the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_removed: bool,
     /// For each group that this node has left, where its log ended when it was deleted.
     pub floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
@@ -180,6 +183,7 @@ impl IdentityFile {
             cluster: None,
             address: OwnAddress::default(),
             original: None,
+            is_removed: false,
             floors: BTreeMap::new(),
             repairs: ManualRepairs::default(),
             diverged: BTreeMap::new(),
@@ -285,6 +289,14 @@ impl IdentityFile {
         self.set(NodeIdentity { known_dumps, ..self.identity.clone() })
     }
 
+    /// Durably sets [`NodeIdentity::is_removed`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_removed(&mut self) -> anyhow::Result<()> {
+        self.set(NodeIdentity { is_removed: true, ..self.identity.clone() })
+    }
+
     /// Replaces the operator's repairs. The change is durable on return.
     ///
     /// # Errors
@@ -325,6 +337,32 @@ impl IdentityFile {
 pub fn stored_node(data_dir: &Path) -> anyhow::Result<Option<StoredNode>> {
     let identity = IdentityFile::read(data_dir)?;
     Ok(identity.map(|identity| StoredNode { id: identity.node, in_cluster: identity.cluster.is_some() }))
+}
+
+/// If a data directory belongs to a removed node, moves that node's files into a subdirectory and returns its
+/// path. The data directory is then that of a new node. An interrupted call can be repeated.
+///
+/// # Errors
+/// If a file cannot be read or moved.
+pub fn set_aside_removed_node(data_dir: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let Some(identity) = IdentityFile::read(data_dir)?.filter(|identity| identity.is_removed) else {
+        return Ok(None);
+    };
+    let aside = data_dir.join(format!("removed-node-{}", identity.node));
+    let move_files = || {
+        create_durably(&aside)?;
+        // The identity moves last, so that a new node never finds the log of the old one.
+        for name in ["log", "snapshots", FILE] {
+            if data_dir.join(name).try_exists()? {
+                fs::rename(data_dir.join(name), aside.join(name))?;
+                File::open(&aside)?.sync_all()?;
+                File::open(data_dir)?.sync_all()?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    move_files().with_context(|| format!("moving the files of a removed node to {}", aside.display()))?;
+    Ok(Some(aside))
 }
 
 /// Creates `dir` and its missing parents. Syncs the directory entry even if it already exists, because its

@@ -72,7 +72,8 @@ pub const SETTINGS: &[Setting] = &[
         value: "yes|no",
         default: Some("no"),
         help: "With an empty --data-dir, choose a random id and replace the member that has this node's peer \
-             address. A cluster is bootstrapped only if all --seeds respond and are empty",
+             address. A removed node sets its data aside and joins again. A cluster is bootstrapped only if all \
+             --seeds respond and are empty",
         apply: |s, t| assign(&mut s.node.auto_id, yes_no(t)),
     },
     Setting {
