@@ -227,7 +227,11 @@ pub(super) const DIRECTIVES: &[Row] = &[
         "a write needs a majority of its replicas, which for a single node is the node itself; add two nodes",
     ),
     ignored("pidfile", &[""], "no such file is written; let the service manager track the process"),
-    ignored("supervised", &["no"], "no supervisor is notified; use Type=exec in a systemd unit"),
+    ignored(
+        "supervised",
+        &["no", "auto", "systemd"],
+        "only systemd is notified, whenever its unit has Type=notify",
+    ),
     ignored("logfile syslog-enabled", &["", "no"], "the node logs to stderr; redirect that"),
     ignored("oom-score-adj", &["no"], "the score is not changed; set it in the service manager"),
     ignored(

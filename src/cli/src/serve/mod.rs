@@ -5,6 +5,7 @@ mod logging;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod resp_listeners;
+mod service_manager;
 mod shutdown;
 mod startup_report;
 
@@ -156,8 +157,10 @@ async fn serve(
     info!(node = id, http = %shown_http, "serving");
     let clients = ClientListeners { http: serving, stop_http: stop, resp };
     let report = tokio::spawn(startup_report::report_until_ready(node.clone(), banner));
+    let notification = tokio::spawn(service_manager::notify_when_started(node.clone()));
     let served = shutdown::serve_until_stopped(clients, &node, signals, budget).await;
     report.abort();
+    notification.abort();
     served
 }
 

@@ -16,11 +16,12 @@ use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{ChangeError, Group};
 use quorate_net::limits::ROUND_TRIP_SLOW_MS;
 use quorate_net::tls::Security;
+use quorate_net::transport::Evidence;
 use quorate_net::transport::{Health, PeerLink, PeerState, Route};
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use quorate_node::requests::Requests;
-use quorate_node::storage::Storage;
+use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_util::clock;
 use tokio::time::{Instant, sleep};
 
@@ -289,6 +290,27 @@ impl Status {
             missing > 0 && is_needed && !self.serving().ready
         };
         is_waiting.then(|| self.storage.describe_wait())
+    }
+
+    /// Returns whether this node cannot become ready until other nodes are started: its cluster does not
+    /// exist yet, or no process listens at the addresses that it needs. A peer that is merely unreachable
+    /// does not count, because the fault may be this node's.
+    pub fn needs_stopped_peers(&self) -> bool {
+        if self.storage.cluster_id().is_none() {
+            return self.storage.config().bootstrap_expect > 1
+                && self.storage.bootstrap_wait.lock().is_some();
+        }
+        let is_stopped = |node: &&NodeId| {
+            self.storage.transport.health(**node).is_some_and(|health| health.evidence == Evidence::Refused)
+        };
+        let lacks_quorum = |group: &Arc<Group>| {
+            let voters = group.status().voters();
+            !voters.is_empty() && 2 * voters.iter().filter(is_stopped).count() >= voters.len()
+        };
+        let awaits_survivor =
+            |recovery: PendingRecovery| recovery.survivors.iter().any(|node| is_stopped(&node));
+        self.storage.replicas.all().iter().any(lacks_quorum)
+            || self.storage.pending_recovery().is_some_and(awaits_survivor)
     }
 
     /// Returns whether this node can serve and the next one may be restarted, with the result of each check.
