@@ -18,6 +18,7 @@ mod memory_release;
 mod metrics_and_alerts;
 mod mirror;
 mod old_metadata;
+mod orchestration;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod read_through;

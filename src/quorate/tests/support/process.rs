@@ -77,6 +77,11 @@ impl Process {
     pub(crate) fn restart(&mut self) {
         assert_eq!(self.child.try_wait().unwrap(), None, "the node has exited: {:?}", self.log().last());
         self.child.kill().unwrap();
+        self.start_again();
+    }
+
+    /// Starts the process again with the same flags and data, once it has exited.
+    pub(crate) fn start_again(&mut self) {
         self.child.wait().unwrap();
         self.child = self.command.spawn().unwrap();
         (self.resp, self.http) = listen_addresses(self.child.stderr.take().unwrap(), self.log.clone());
