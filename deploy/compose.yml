@@ -22,7 +22,7 @@
 #
 #   [CMD, quorate, status, --endpoint, "https://localhost:7070", --ca-file, /certs/ca.pem, --token-file, /certs/root-token]
 x-node: &node
-  image: localhost/quorate
+  image: ${QUORATE_IMAGE:-localhost/quorate}
   # Only node-1 builds the image, because three builds of one tag conflict.
   pull_policy: never
   command: [quorate, serve]
@@ -41,11 +41,13 @@ x-node: &node
     timeout: 3s
     start_period: 1m
 
+# The nodes advertise the ports that are published on the host, so that Sentinel clients there can reach the master. For Sentinel
+# clients in other containers, set QUORATE_ADVERTISE_RESP to node-1:7270 and so on.
 x-environment: &environment
+  QUORATE_ALLOWED_HOSTS: node-1,node-2,node-3
   QUORATE_HTTP: "0.0.0.0:7070"
   QUORATE_PEER: "0.0.0.0:7170"
   QUORATE_RESP: "0.0.0.0:7270"
-  # The cluster port would redirect clients to container addresses that the host cannot reach.
   QUORATE_RESP_CLUSTER: none
   QUORATE_SEEDS: node-1:7170,node-2:7170,node-3:7170
   QUORATE_BOOTSTRAP_EXPECT: "3"
@@ -60,9 +62,9 @@ services:
     environment:
       <<: *environment
       QUORATE_ID: "1"
-      QUORATE_ADVERTISE_HTTP: node-1:7070
+      QUORATE_ADVERTISE_HTTP: 127.0.0.1:7070
       QUORATE_ADVERTISE_PEER: node-1:7170
-      QUORATE_ADVERTISE_RESP: node-1:7270
+      QUORATE_ADVERTISE_RESP: 127.0.0.1:7270
     ports: ["127.0.0.1:7070:7070", "127.0.0.1:7270:7270"]
     volumes: ["node-1:/data"]
   node-2:
@@ -70,9 +72,9 @@ services:
     environment:
       <<: *environment
       QUORATE_ID: "2"
-      QUORATE_ADVERTISE_HTTP: node-2:7070
+      QUORATE_ADVERTISE_HTTP: 127.0.0.1:7071
       QUORATE_ADVERTISE_PEER: node-2:7170
-      QUORATE_ADVERTISE_RESP: node-2:7270
+      QUORATE_ADVERTISE_RESP: 127.0.0.1:7271
     ports: ["127.0.0.1:7071:7070", "127.0.0.1:7271:7270"]
     volumes: ["node-2:/data"]
   node-3:
@@ -80,9 +82,9 @@ services:
     environment:
       <<: *environment
       QUORATE_ID: "3"
-      QUORATE_ADVERTISE_HTTP: node-3:7070
+      QUORATE_ADVERTISE_HTTP: 127.0.0.1:7072
       QUORATE_ADVERTISE_PEER: node-3:7170
-      QUORATE_ADVERTISE_RESP: node-3:7270
+      QUORATE_ADVERTISE_RESP: 127.0.0.1:7272
     ports: ["127.0.0.1:7072:7070", "127.0.0.1:7272:7270"]
     volumes: ["node-3:/data"]
 
