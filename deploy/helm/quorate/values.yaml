@@ -1,15 +1,24 @@
 # docs/operations/kubernetes.md is the guide to these values. NAME is the name of the release if that contains
-# "quorate", and otherwise RELEASE-quorate.
+# "quorate", and otherwise RELEASE-quorate. nameOverride replaces "quorate" in that rule, and fullnameOverride replaces NAME.
+nameOverride: ""
+fullnameOverride: ""
 
-# Number of nodes, at least 3. Change it with `helm upgrade`, not with `kubectl scale`.
+# Number of nodes: 3 or more, or 1 without fault tolerance. Change it with `helm upgrade`, not with `kubectl scale`.
 replicas: 3
 
 # Whether the pods form a new cluster if all of their volumes are empty. Set it to false after the installation, so
 # that the loss of every volume causes an outage instead of an empty cluster. Changing it restarts no pod.
 bootstrap: true
 
+# Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair`.
+maintenance: false
+
+# Helm refuses an upgrade that would restart a ready pod while another is down, and names the number to set here if you
+# accept an outage. It is the number of that revision, so that --reuse-values does not disable the check for good.
+forceRevision: 0
+
 scaleDown:
-  # Before each upgrade or rollback, a job drains and removes the nodes that exceed `replicas`. It needs a running cluster.
+  # Whether jobs drain the nodes that exceed `replicas` before their pods stop, and remove them afterwards.
   drain: true
   # Whether Kubernetes deletes the volumes of removed pods. If true, `kubectl scale --replicas=0` deletes all data.
   deleteVolumes: false
@@ -20,7 +29,13 @@ image:
   # Default: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  pullSecrets: []
+imagePullSecrets: []
+
+# The Service for standalone Redis clients and HTTP clients. Clients outside Kubernetes also need an entry in
+# networkPolicy.clients, and their host name in the certificate and in settings.allowed-hosts.
+service:
+  type: ClusterIP
+  annotations: {}
 
 # By default, memory-max is half of the memory limit, and threads is half of the CPU limit or else of the machine's cores.
 # There is no CPU limit, because a throttled leader misses heartbeats.
@@ -86,11 +101,30 @@ placement:
   onePodPerMachine: true
   # DoNotSchedule enforces an even spread over zones, and needs a zone label on every machine.
   zoneSpread: ScheduleAnyway
-  nodeSelector: {}
-  tolerations: []
-  priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+# A podAntiAffinity here replaces the one of placement.onePodPerMachine.
+affinity: {}
+priorityClassName: ""
+
+# These meet the Pod Security Standard `restricted`. Where the platform assigns the ids, set them to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
 
 podAnnotations: {}
+podLabels: {}
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
 # An existing service account, for example one with access to the S3 bucket.
 serviceAccountName: ""
 clusterDomain: cluster.local

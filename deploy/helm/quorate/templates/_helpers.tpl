@@ -1,8 +1,10 @@
 {{/* A StatefulSet's name has at most 52 characters, and the suffixes of the other objects need some too. */}}
 {{- define "quorate.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) -}}
+{{- $chart := .Values.nameOverride | default "quorate" -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
 {{- if gt (len $name) 47 -}}
-{{- fail (printf "the name %s is longer than 47 characters; use a shorter release name" $name) -}}
+{{- fail (printf "the name %s is longer than 47 characters; use a shorter release name, or set fullnameOverride" $name) -}}
 {{- end -}}
 {{- $name -}}
 {{- end -}}
@@ -71,20 +73,14 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65532
-  runAsGroup: 65532
-  fsGroup: 65532
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-{{- with .Values.image.pullSecrets }}
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.imagePullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
-{{- with .Values.placement.nodeSelector }}
+{{- with .Values.nodeSelector }}
 nodeSelector: {{ toJson . }}
 {{- end }}
-{{- with .Values.placement.tolerations }}
+{{- with .Values.tolerations }}
 tolerations: {{ toJson . }}
 {{- end }}
 {{- end -}}
@@ -93,12 +89,7 @@ tolerations: {{ toJson . }}
 {{- define "quorate.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-{{- /* The entry point of the image takes the arguments of Redis. */}}
-command: [/usr/bin/quorate]
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+securityContext: {{ toJson .Values.securityContext }}
 {{- end -}}
 
 {{/* The credentials of the CLI. */}}
@@ -150,19 +141,20 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "quorate.releaseLabels" .root | nindent 8 }}
-        app.kubernetes.io/component: job
+        {{- $labels := include "quorate.releaseLabels" .root | fromYaml }}
+        {{- merge $labels (dict "app.kubernetes.io/component" "job") .root.Values.podLabels | toYaml | nindent 8 }}
     spec:
       restartPolicy: Never
       {{- include "quorate.pod" .root | nindent 6 }}
       containers:
         - name: {{ .name }}
           {{- include "quorate.container" .root | nindent 10 }}
+          command: [/usr/bin/quorate]
           args: {{ toJson .args }}
           env:
             # Not the Service, which could choose a pod that is being removed.
             {{- $endpoints := list }}
-            {{- range $ordinal := until 3 }}
+            {{- range $ordinal := until (min 3 $.root.Values.replicas | int) }}
             {{- $host := printf "%s-%d.%s" (include "quorate.name" $.root) $ordinal (include "quorate.podDomain" $.root) }}
             {{- $endpoints = append $endpoints (printf "%s://%s:7070" (include "quorate.scheme" $.root) $host) }}
             {{- end }}

@@ -1,6 +1,6 @@
 {{- /* The cluster takes the backups itself. This job only sets the schedule, which also tests the location.
 It fails, and is retried, while the pods are still starting. */}}
-{{- with include "quorate.backupLocation" . }}
+{{- with and (not .Values.maintenance) (include "quorate.backupLocation" .) }}
 {{- $backup := $.Values.backup }}
 {{- if and $backup.s3 $backup.claimName }}
 {{- fail "backup.s3 and backup.claimName are both set; choose one location" }}

@@ -1,12 +1,21 @@
-{{- /* Not a preStop hook, which could not distinguish scaling down from a restart. The job is rendered even if no pod
-goes away, because a rollback runs the hooks that were rendered for the earlier revision. */}}
+{{- /* The surplus nodes are drained, then stop as members, so that their clients leave gracefully, and are removed last. A preStop
+hook could not distinguish scaling down from a restart. The jobs are rendered even if no pod goes away, because a rollback runs
+the hooks that were rendered for the earlier revision. */}}
 {{- if .Values.scaleDown.drain }}
-{{- /* The job needs a running cluster, so it must not precede an upgrade that only repairs one. Every namespace has this
-ConfigMap. If it is not found, the chart is rendered without a cluster, and any pod might go away. */}}
-{{- $seesCluster := lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt" }}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "replicas" 0 }}
-{{- $mayShrink := or (not $seesCluster) (gt (int $running) (int .Values.replicas)) }}
-{{- $hooks := ternary "pre-upgrade,pre-rollback" "pre-rollback" $mayShrink }}
-{{- $args := list "node" "scale-down" "--keep" (include "quorate.peers" .) "--yes" "--timeout" "10m" }}
-{{- include "quorate.job" (dict "root" . "name" "scale-down" "hooks" $hooks "retries" 2 "args" $args) }}
+{{- $running := include "quorate.running" . | fromJson }}
+{{- $shrinks := gt (int $running.replicas) (int .Values.replicas) }}
+{{- if and $shrinks (or $running.restartsAll .Values.maintenance (eq (int .Values.replicas) 1)) }}
+{{- $remedy := "keep replicas at 3 or more, and lower it only while the cluster runs, and not in maintenance. If it has never started, set scaleDown.drain=false" }}
+{{- fail (printf "the nodes cannot be drained from %d to %d; %s" (int $running.replicas) (int .Values.replicas) $remedy) }}
+{{- end }}
+{{- range $step, $phase := dict "drain" "pre" "remove" "post" }}
+{{- /* The jobs need a running cluster, so they must not be part of an upgrade that only repairs one. */}}
+{{- $hooks := list (printf "%s-rollback" $phase) }}
+{{- if or $shrinks (not (or $running.isVisible $.Values.maintenance)) }}
+{{- $hooks = append $hooks (printf "%s-upgrade" $phase) }}
+{{- end }}
+{{- $args := list "node" "scale-down" "--step" $step "--keep" (include "quorate.peers" $) "--yes" "--timeout" "10m" }}
+---
+{{ include "quorate.job" (dict "root" $ "name" $step "hooks" (join "," $hooks) "retries" 2 "args" $args) }}
+{{- end }}
 {{- end }}

@@ -22,7 +22,9 @@ kind: Service
 metadata:
   name: {{ include "quorate.name" . }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
 spec:
+  type: {{ .Values.service.type }}
   selector: {{- include "quorate.selector" . | nindent 4 }}
   ports:
     - {name: http, port: 7070, targetPort: http}
