@@ -37,6 +37,16 @@ def pytest_addoption(parser):
     add("--source", action="store_true", help="console: use the files in src/http/console")
     add("--screenshots", type=path, metavar="DIR", help="console/pictures.py: save the book's screenshots")
     add("--gallery", type=path, metavar="DIR", help="console/pictures.py: save every view, theme and width")
+    add("--image", default="localhost/quorate:0.1.0", help="deployment: the image to test: %(default)s")
+    add("--client-image", default="docker.io/library/python:3.13", help="deployment: has Python and curl: %(default)s")
+    add("--redis-image", default="docker.io/library/redis:7.0", help="deployment: the Redis to replace: %(default)s")
+    add("--package", type=path, metavar="DEB", help="deployment: the Debian package to test")
+    add(
+        "--hosts",
+        type=names,
+        metavar="IP=COMMAND,…",
+        help="deployment: three machines, and how to run a command as root",
+    )
     add("--jobs", type=int, default=2, help="docs: pages to run concurrently")
     add("--speedup", type=int, default=10, help="drill: divides the durations in the alert rules")
     add(

@@ -1,5 +1,5 @@
 """Runs the services in services/compose.yml with Quorate's image in place of Redis's. Then grows one node to three as
-docs/guides/replacing-a-redis-container.md describes, and runs the nodes of deploy/compose.yml.
+docs/guides/replacing-a-redis-container.md describes.
 
 test_image.py starts this in new namespaces, with the arguments SCENARIO DIRECTORY BINARY [--reference].
 """
@@ -254,30 +254,6 @@ def growth():
         Client("-h", node.address).expect("get visits", "NOAUTH.*")
 
 
-def deploy_compose():
-    """The nodes of deploy/compose.yml, with compose.auth.yml."""
-    base, auth = (
-        yaml.safe_load((DEPLOY / name).read_text())["services"] for name in ("compose.yml", "compose.auth.yml")
-    )
-    token = os.urandom(24).hex()
-    (project / "root-token").write_text(token)
-    run("chown", "65532", project / "root-token")
-    run("chmod", "600", project / "root-token")
-
-    def merged(name):
-        return {
-            **base[name],
-            "environment": {**base[name]["environment"], **auth[name]["environment"]},
-            "volumes": base[name]["volumes"] + auth[name]["volumes"],
-        }
-
-    nodes = [Container(engine, name, merged(name), project) for name in auth]
-    first, _, last = (Client("-h", node.address, "-p", 7270, "--user", "root", "--pass", token) for node in nodes)
-    until("the cluster accepts writes", lambda: first("set", "greeting", "hello") == "OK")
-    until("the last node serves", lambda: last("get", "greeting") == "hello")
-    assert (engine.volume("node-1") / "node.json").stat().st_uid == 65532
-
-
 SERVICES = [
     no_command,
     requirepass,
@@ -290,7 +266,7 @@ SERVICES = [
     old_append_only,
     hardened_valkey,
 ]
-QUORATE_ONLY = [protected_mode, growth, deploy_compose]
+QUORATE_ONLY = [protected_mode, growth]
 
 if __name__ == "__main__":
     selected, directory, binary = sys.argv[1:4]

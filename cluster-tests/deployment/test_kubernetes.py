@@ -1,0 +1,256 @@
+"""Follows docs/operations/kubernetes.md on the cluster that `kubectl` uses. It needs five machines and a default storage class."""
+
+import json
+import re
+import secrets
+
+import pytest
+
+from deployment.release import KIND_VALUES, Release, until
+from support.prerequisites import require
+
+DATA = "/var/lib/quorate/data"
+# Five pods must fit on small machines.
+SMALL = {"resources__requests__cpu": "100m"}
+
+
+def install_with_secrets(release):
+    release.install("--wait", **SMALL)
+
+
+@pytest.fixture(scope="module")
+def documented(module_testbed, options):
+    require("kubectl", "helm")
+    release = Release(module_testbed, options)
+    release.create_secrets()
+    install_with_secrets(release)
+    token = release.cli("token", "create", "--name", "app", "--allow", "~* &* +@all -@admin +role db=default")
+    release.cli("set", "greeting", "hello")
+    release.upgrade(bootstrap=False)
+    release.start_client()
+    release.client.use_credentials((release.directory / "certs/ca.pem").read_text(), token)
+    return release
+
+
+@pytest.fixture
+def release(documented):
+    """The documented installation, which the tests share. Each leaves it with three healthy nodes and its data."""
+    yield documented
+    assert len(documented.members()) == 3
+    assert documented.cli("get", "greeting") == "hello"
+
+
+@pytest.fixture
+def empty(testbed, options):
+    require("kubectl", "helm")
+    return Release(testbed, options)
+
+
+def new_template():
+    return {"podAnnotations__rolled": secrets.token_hex(4)}
+
+
+def test_installation_needs_tls_and_tokens(release):
+    def status(scheme, path):
+        url = f"{scheme}://quorate.{release.domain}:7070{path}"
+        return release.client.curl("--insecure", "-o", "/dev/null", "-w", "%{http_code}", url)
+
+    assert (status("https", "/v1/cluster"), status("https", "/metrics")) == ("401", "200")
+    assert status("http", "/metrics") != "200"
+    nodes = json.loads(release.cli("status", "-o", "json"))["nodes"]
+    assert {node["memory_max_bytes"] for node in nodes} == {1 << 30}, "memory-max is not half of the limit"
+
+
+def test_deleted_pod_causes_no_error(release):
+    with release.writing():
+        release.delete_pods(0)
+        release.wait_for_rollout()
+
+
+def test_rolling_upgrade_causes_no_error_although_clients_cache_addresses(release):
+    members, pods = release.members(), release.pod_ids()
+    with release.writing():
+        release.upgrade(**new_template())
+        release.wait_for_rollout()
+    assert release.members() == members
+    assert not pods.items() & release.pod_ids().items()
+
+
+def test_all_pods_restart_with_new_addresses(release):
+    with release.writing(may_fail=True, pause_max=None):
+        release.delete_pods(0, 1, 2)
+        release.wait_for_rollout()
+
+
+def test_pod_without_its_volume_joins_as_a_new_node(release):
+    before = release.members()
+    with release.writing():
+        release.delete_volumes(1)
+        after = release.members()
+    assert [old == new for old, new in zip(before, after, strict=True)] == [True, False, True]
+
+
+def test_eviction_takes_one_pod_at_a_time(release):
+    """This is what `kubectl drain` does, which would also move the pods of others."""
+
+    def evict(ordinal, status):
+        body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": f"quorate-{ordinal}"}}
+        url = f"/api/v1/namespaces/{release.namespace}/pods/quorate-{ordinal}/eviction"
+        release.kubectl("create", "--raw", url, "-f", "-", input=json.dumps(body), status=status)
+
+    until("the budget allows one eviction", lambda: release.get("pdb/quorate")["status"]["disruptionsAllowed"])
+    with release.writing():
+        evict(1, status=0)
+        evict(2, status=1)
+        release.wait_for_rollout()
+
+
+def test_upgrade_is_refused_while_a_pod_is_down(release):
+    release.break_pods(0)
+    pods, change = release.pod_ids(), new_template()
+    with release.writing():
+        refusal = release.upgrade(status=1, **change).stderr
+        assert "while quorate-0 is not ready" in refusal
+        # This upgrade restarts nothing.
+        release.upgrade(bootstrap=False)
+    assert release.pod_ids() == pods
+
+    revision = re.search(r"--set forceRevision=(\d+)", release.upgrade(status=1, **change).stderr)[1]
+    release.upgrade(forceRevision=int(revision), **change)
+    until("pod 2 is replaced", lambda: release.pod_ids().get(2) != pods[2])
+    release.delete_pods(0)
+    release.wait_for_rollout()
+
+    # The override has expired, although --reuse-values keeps it.
+    release.break_pods(1)
+    assert "while quorate-1 is not ready" in release.upgrade(status=1, **new_template()).stderr
+    release.delete_pods(1)
+
+
+@pytest.mark.parametrize("remedy", ["rollback", "upgrade"])
+def test_wrong_image_stops_at_the_first_pod_and_is_repaired(release, remedy):
+    pods = release.pod_ids()
+    with release.writing():
+        release.upgrade(image__tag="missing")
+        until("pod 2 is replaced", lambda: release.pod_ids().get(2) not in (None, pods[2]))
+        if remedy == "rollback":
+            release.helm("rollback", "quorate", "--wait")
+        else:
+            release.upgrade(image__tag=release.tag)
+        release.wait_for_rollout()
+    assert [release.pod_ids()[ordinal] for ordinal in (0, 1)] == [pods[0], pods[1]]
+
+
+def test_upgrade_repairs_a_cluster_that_is_down(release):
+    release.break_pods(0, 1, 2)
+    release.upgrade("--wait", **new_template())
+
+
+def test_rollback_repairs_a_cluster_that_is_down(release):
+    release.break_pods(0, 1, 2)
+    notes = release.upgrade(image__tag="missing").stdout
+    release.helm("rollback", "quorate", "--no-hooks")
+    release.kubectl(*re.search(r"kubectl (delete pod .*)", notes)[1].split())
+
+
+def test_scaling_up_and_down_and_up_causes_no_error(release):
+    members, pods = release.members(), release.pod_ids()
+    with release.writing():
+        release.upgrade(replicas=5)
+        removed = release.members()[3:]
+        release.upgrade("--wait", replicas=3)
+        assert release.members() == members
+        # The volumes of the removed nodes still exist.
+        release.upgrade(replicas=5)
+        assert not set(release.members()) & set(removed)
+        assert f"removed-node-{removed[0]}" in release.exec(3, "ls", DATA)
+        release.helm("rollback", "quorate")
+    assert release.members() == members
+    assert release.pod_ids() == pods, "scaling has restarted a pod"
+
+
+def test_reinstallation_finds_the_data(release):
+    release.helm("uninstall", "quorate")
+    until("the pods are gone", lambda: not release.pods())
+    install_with_secrets(release)
+
+
+def wait_for_peers(release, *ordinals):
+    """Waits until the pods have found that they cannot form or join a cluster."""
+
+    def is_waiting(ordinal):
+        log = release.kubectl("logs", f"quorate-{ordinal}", status=None).splitlines()
+        # The first report is only informational. The warning follows if nothing has changed.
+        return any("WARN" in line and "not part of a cluster yet" in line for line in log)
+
+    until("the pods are waiting", lambda: all(map(is_waiting, ordinals)))
+    assert not release.ready_pods()
+
+
+def test_maintenance_recovers_from_two_lost_volumes(release):
+    lost = release.members()[1:]
+    release.delete_volumes(1, 2)
+    wait_for_peers(release, 1, 2)
+
+    release.upgrade("--wait", maintenance=True)
+    release.exec(0, "cp", "-a", DATA, "/var/lib/quorate/before-repair")
+    release.cli("repair", "--data-dir", DATA, "--report", "/tmp/0.json")
+    release.cli(
+        "repair", "--data-dir", DATA, "--recover", "/tmp/0.json", "--lost-nodes", ",".join(map(str, lost)), "--yes"
+    )
+    slices = release.get("endpointslices", "-l", "kubernetes.io/service-name=quorate")["items"]
+    assert not any(item.get("ports") for item in slices), "clients are sent to the stopped nodes"
+    release.upgrade("--wait", maintenance=False)
+    assert not set(release.members()) & set(lost)
+
+
+def test_wrong_image_at_installation_is_corrected_by_an_upgrade(empty):
+    empty.install("--values", KIND_VALUES, "--wait", "--timeout=10s", image__tag="missing", status=1)
+    empty.upgrade("--wait", image__tag=empty.tag)
+    assert len(empty.members()) == 3
+
+    # Without `bootstrap`, the loss of all volumes is an outage instead of an empty cluster.
+    empty.upgrade(bootstrap=False)
+    empty.delete_volumes(0, 1, 2)
+    wait_for_peers(empty, 0, 1, 2)
+
+
+def test_installation_on_one_machine_is_corrected_by_an_upgrade(empty):
+    empty.start_client()
+    machine = empty.get("node", empty.get("pod/client")["spec"]["nodeName"])["metadata"]["labels"]
+    selector = {"kubernetes.io/hostname": machine["kubernetes.io/hostname"]}
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    empty.create("v1", "PersistentVolumeClaim", {"name": "backups"}, claim)
+    empty.install("--values", KIND_VALUES, nodeSelector=selector, placement__onePodPerMachine=True)
+    until("one pod runs", lambda: any(pod["status"]["phase"] == "Running" for pod in empty.pods().values()))
+
+    empty.upgrade("--wait", placement__onePodPerMachine=False, backup__claimName="backups", backup__every="10s")
+    assert len(empty.members()) == 3
+    url = f"quorate.{empty.namespace}:7070/v1/raw/default/greeting"
+    empty.client.curl("-X", "PUT", url, "-d", "hello")
+    assert empty.client.curl(url) == "hello"
+    assert empty.client.curl("-H", "Host: attacker.example", url) != "hello"
+    until(
+        "a backup has the key", lambda: " 1 key" in empty.cli("backup", "verify", "/var/backups/quorate", status=None)
+    )
+
+
+def test_scaling_down_is_refused_during_maintenance(empty):
+    """The stopped nodes cannot be drained, and their volumes would be deleted."""
+    empty.install("--values", KIND_VALUES, "--wait", replicas=4, maintenance=True, scaleDown__deleteVolumes=True)
+    assert "cannot be drained" in empty.upgrade(replicas=3, status=1).stderr
+    assert "cannot be drained" in empty.upgrade(replicas=3, maintenance=False, status=1).stderr
+
+
+def test_single_pod_with_the_usual_values_grows_to_three(empty):
+    values = {"podSecurityContext__runAsUser": 1234, "podLabels__team": "web", "service__type": "NodePort"}
+    empty.install("--values", KIND_VALUES, "--wait", replicas=1, **values)
+    empty.cli("set", "greeting", "hello")
+    assert empty.exec(0, "id", "-u") == "1234"
+    assert empty.pods()[0]["metadata"]["labels"]["team"] == "web"
+    assert all(port["nodePort"] for port in empty.get("service/quorate")["spec"]["ports"])
+
+    empty.upgrade(replicas=3)
+    assert len(empty.members()) == 3
+    assert empty.cli("get", "greeting", ordinal=2) == "hello"
+    assert "cannot be drained" in empty.upgrade(replicas=1, status=1).stderr
