@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails};
-use quorate_net::tls::Dialer;
+use quorate_transport::tls::Dialer;
 use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
 

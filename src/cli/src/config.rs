@@ -19,7 +19,7 @@ use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};
 use quorate_common::config::units::{duration, format_size};
 use quorate_common::config::validation::problems;
-use quorate_net::tls::Security;
+use quorate_transport::tls::Security;
 use serde_json::json;
 
 use crate::host;

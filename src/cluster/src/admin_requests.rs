@@ -8,10 +8,10 @@ use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, Result};
 use quorate_common::health::FailureTolerance;
 use quorate_group::{FrequencyChunk, ReadReport};
-use quorate_net::transport::Lane;
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
 use quorate_state::map::{Position, SlotSpan};
+use quorate_transport::peer::Lane;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::GroupCut;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_common::trace::SlowRequest;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::admin_requests::AdminRequest;

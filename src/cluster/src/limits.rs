@@ -12,7 +12,7 @@ pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// How long a node at a new address waits for a response from its original, in case it is a copy. It outlasts
 /// the longest stall that peers tolerate.
-pub const COPY_CHECK_TIMEOUT: Duration = quorate_net::limits::STALL_MAX.saturating_add(PROBE_TIMEOUT);
+pub const COPY_CHECK_TIMEOUT: Duration = quorate_transport::limits::STALL_MAX.saturating_add(PROBE_TIMEOUT);
 
 /// How often a new node probes its seeds for a cluster to join or bootstrap.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use quorate_base::codec::DecodeError;
 use quorate_base::task;
-use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
 use quorate_node::rpc;
+use quorate_transport::peer::{CallOrigin, Handler, Responder, Service};
 
 use crate::admin::AdminHandler as _;
 use crate::control_plane::ControlPlane;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quorate_base::blocking;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::storage::Storage;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::AdminClient;

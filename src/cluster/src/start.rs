@@ -14,13 +14,13 @@ use quorate_common::task_supervision::count_panics;
 use quorate_group::{
     AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, SnapshotThrottle, settings, watch_leader_progress,
 };
-use quorate_net::tls::Security;
-use quorate_net::transport::{Net, Transport, TransportConfig};
 use quorate_node::Node;
 use quorate_node::UserSettings;
 use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
 use quorate_node::watch::keyspace_events::publish_keyspace_events;
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
+use quorate_transport::peer::{Net, Transport, TransportConfig};
+use quorate_transport::tls::Security;
 use quorate_util::clock::boot_ns;
 use quorate_util::random;
 use quorate_wal::{SharedLog, WalOptions};

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use quorate_common::api_types::{ReadyCheck, ReadyView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
-use quorate_net::tls::Security;
 use quorate_snapshots::SnapshotStore;
+use quorate_transport::tls::Security;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 

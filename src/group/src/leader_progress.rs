@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::{GroupId, NodeId, mutant, task};
-use quorate_net::transport::{Connectivity, Transport};
+use quorate_transport::peer::{Connectivity, Transport};
 use tokio::time::Instant;
 
 use crate::Group;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_net::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
+use quorate_transport::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 
 /// Maximum number of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;

@@ -12,11 +12,11 @@ use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::idempotency::IdempotencyKey;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::errors::invalid_value;
 use quorate_node::{Fence, FillLease, FillToken, LoadedKey, Read, ReadOk, lock_key};
 use quorate_state::command::{Command, Condition, Delete, Tags};
 use quorate_state::map::ValuePart;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::etag::EntityTags;

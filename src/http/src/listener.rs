@@ -24,10 +24,10 @@ use quorate_cluster::Starting;
 use quorate_common::client_memory::ClientAccount;
 use quorate_common::limits::HTTP_CONNECTIONS_MAX;
 use quorate_common::task_supervision::poll_only_when_woken;
-use quorate_net::admission::{ConnectionAdmission, Ticket};
-use quorate_net::limits::CLIENT_GRACE_PERIOD;
-use quorate_net::listener::{accept, close, finish, refuse};
-use quorate_net::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
+use quorate_transport::admission::{ConnectionAdmission, Ticket};
+use quorate_transport::limits::CLIENT_GRACE_PERIOD;
+use quorate_transport::listener::{accept, close, finish, refuse};
+use quorate_transport::tls::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, Port, Stream};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -275,7 +275,7 @@ async fn handle_request(
 
 #[cfg(test)]
 mod tests {
-    use quorate_net::listener::testing::responses_at_shutdown;
+    use quorate_transport::listener::testing::responses_at_shutdown;
 
     use super::*;
 

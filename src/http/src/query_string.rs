@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::config::units::strict_duration;
 use quorate_common::error::Result;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::key_path;

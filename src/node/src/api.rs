@@ -17,10 +17,10 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::task_supervision::TaskMonitor;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
-use quorate_net::tls::Security;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
+use quorate_transport::tls::Security;
 use tokio::time::Instant;
 
 use crate::deadline::Deadline;

@@ -15,7 +15,7 @@ use quorate_base::codec::put_value;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_group::{WaitingTime, wire};
-use quorate_net::transport::{Lane, Transport};
+use quorate_transport::peer::{Lane, Transport};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

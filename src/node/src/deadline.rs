@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::limits::REQUEST_TIMEOUT_DEFAULT;

@@ -17,11 +17,11 @@ use quorate_base::NodeId;
 use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::transport::PeerState;
 use quorate_state::command::{
     AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
 };
 use quorate_state::map::ValuePart;
+use quorate_transport::peer::PeerState;
 use tokio::time::Instant;
 
 use crate::limits::UNCACHEABLE_MS;

@@ -6,7 +6,7 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::{GroupId, task};
 use quorate_common::trace::RequestTrace;
 use quorate_group::{NeedsSnapshot, serve_votes, wire};
-use quorate_net::transport::{CallOrigin, Responder, Service};
+use quorate_transport::peer::{CallOrigin, Responder, Service};
 use tokio::task::coop::unconstrained;
 use tracing::{Instrument as _, Span};
 

@@ -74,7 +74,7 @@ fn only_the_adapters_and_the_group_layer_use_openraft() {
 
 #[test]
 fn front_ends_do_not_use_raft_or_the_transport() {
-    for word in ["quorate_group", "quorate_wal", "quorate_net::transport"] {
+    for word in ["quorate_group", "quorate_wal", "quorate_transport::peer"] {
         assert_unused(
             word,
             &["src/http", "src/commands", "src/redis-server", "src/cli", "src/cli-base", "src/import"],

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::Mutex;
 
-use quorate_net::tls::ca::CertificatePurpose;
+use quorate_transport::tls::ca::CertificatePurpose;
 use serde_json::Value;
 use tempfile::TempDir;
 

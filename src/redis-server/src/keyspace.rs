@@ -14,9 +14,9 @@ use quorate_commands::plan::{AccessStatistic, Context, KeyspaceOp, ScanPlan};
 use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
-use quorate_net::limits::REQUEST_TIMEOUT_MAX;
 use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
 use quorate_state::map::ValuePart;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
 use crate::limits::RESP_KEYS_BYTES_MAX;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_net::limits::FRAME_BYTES_MAX;
+use quorate_transport::limits::FRAME_BYTES_MAX;
 
 /// Shortest time between two warnings that a client spoke another protocol on a port of the Redis protocol.
 pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -90,7 +90,7 @@ pub const RESP_DEBUG_SLEEP_MAX: Duration = Duration::from_secs(60);
 pub const RESP_KEEPALIVE_PROBES: u32 = 3;
 /// Maximum bytes of the commands of one transaction that wait for `EXEC`. It fits one value of the largest
 /// size.
-pub const RESP_QUEUED_BYTES_MAX: usize = quorate_net::limits::PROPOSAL_BYTES_MAX;
+pub const RESP_QUEUED_BYTES_MAX: usize = quorate_transport::limits::PROPOSAL_BYTES_MAX;
 /// An argument of at least this many bytes fills most of its read buffer, so it is kept without being copied.
 pub const RESP_SHARED_ARGUMENT_BYTES_MIN: usize = 2 * RESP_READ_AHEAD_BYTES_MAX;
 /// Maximum number of arguments of a server command whose cost for each argument is high, such as `COMMAND

@@ -19,8 +19,8 @@ use quorate_commands::protocol::{Value, encode};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_common::trace::SlowRequest;
-use quorate_net::admission::Ticket;
 use quorate_state::command::Condition;
+use quorate_transport::admission::Ticket;
 use quorate_util::{clock, random};
 
 use crate::acl::rules::may_subscribe;

@@ -24,10 +24,10 @@ use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::Consistency;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
+use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use quorate_util::{clock, random};
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
-use quorate_net::transport::{SimulatedListener, SimulatedNet, SimulatedStream};
+use quorate_transport::peer::{SimulatedListener, SimulatedNet, SimulatedStream};
 
 use super::SimNetwork;
 

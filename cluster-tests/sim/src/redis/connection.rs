@@ -7,9 +7,9 @@ use quorate_client::Client;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
 use quorate_http::NodeInProcess;
-use quorate_net::tls::Stream;
 use quorate_redis_server::Resp;
 use quorate_test_resp::{Value, push_command};
+use quorate_transport::tls::Stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
 use super::command::words;

@@ -20,7 +20,7 @@ use quorate_cli_base::api_client::{ApiClient, TlsFlags};
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Output, print_if_terminal};
 use quorate_cli_base::signals::Signals;
-use quorate_net::tls::Dialer;
+use quorate_transport::tls::Dialer;
 use serde_json::json;
 use status_line::StatusLine;
 use tokio::signal::unix::{SignalKind, signal};

@@ -7,7 +7,7 @@ use quorate_cli_base::api_client::{ApiClient, CliRequest};
 use quorate_cli_base::output::{on_terminal, stderr};
 use quorate_cli_base::text_format::plural;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
-use quorate_net::tls::Dialer;
+use quorate_transport::tls::Dialer;
 use tokio::time::Instant;
 
 use super::plan::DemoPlan;

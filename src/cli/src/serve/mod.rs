@@ -24,7 +24,7 @@ use quorate_common::config::Config;
 use quorate_common::config::settings::LogFormat;
 use quorate_http::ServedRoutes;
 use quorate_import::first_start::import_redis_files;
-use quorate_net::tls::{ClientListener, Security};
+use quorate_transport::tls::{ClientListener, Security};
 use resp_listeners::RespListeners;
 use shutdown::{ClientListeners, ShutdownBudget};
 use tokio::net::TcpListener;
@@ -166,7 +166,7 @@ async fn serve(
 
 fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
     let port = http.port();
-    quorate_net::listener::bind(http).with_context(|| {
+    quorate_transport::listener::bind(http).with_context(|| {
         format!("cannot listen on {http}; is the address local, and port {port} free? --http chooses another address")
     })
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_cli_base::error::{Exit, Failure};
-use quorate_net::tls::ca::{CertificateAuthority, Issued};
+use quorate_transport::tls::ca::{CertificateAuthority, Issued};
 
 use super::failed;
 

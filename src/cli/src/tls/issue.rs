@@ -1,8 +1,8 @@
 //! `quorate tls init`, `issue` and `renew`: create a CA, and issue and renew certificates with it.
 
 use quorate_cli_base::error::{Failure, quote};
-use quorate_net::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
-use quorate_net::tls::certificate::{Certificate, date};
+use quorate_transport::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
+use quorate_transport::tls::certificate::{Certificate, date};
 use quorate_util::random;
 use serde_json::{Value, json};
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Output;
-use quorate_net::tls::ca::Validity;
+use quorate_transport::tls::ca::Validity;
 use quorate_util::clock::wall_ms;
 
 const DAYS: u32 = 365;

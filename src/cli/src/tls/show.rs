@@ -2,7 +2,7 @@
 
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::Format;
-use quorate_net::tls::certificate::{Certificate, date};
+use quorate_transport::tls::certificate::{Certificate, date};
 use quorate_util::clock::wall_ms;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use quorate_cli_base::error::Exit;
-use quorate_net::tls::certificate::Certificate;
+use quorate_transport::tls::certificate::Certificate;
 
 use super::*;
 

@@ -14,14 +14,14 @@ use quorate_common::metrics::Scrape;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{ChangeError, Group};
-use quorate_net::limits::ROUND_TRIP_SLOW_MS;
-use quorate_net::tls::Security;
-use quorate_net::transport::Evidence;
-use quorate_net::transport::{Health, PeerLink, PeerState, Route};
 use quorate_node::meta_group::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use quorate_node::requests::Requests;
 use quorate_node::storage::{PendingRecovery, Storage};
+use quorate_transport::limits::ROUND_TRIP_SLOW_MS;
+use quorate_transport::peer::Evidence;
+use quorate_transport::peer::{Health, PeerLink, PeerState, Route};
+use quorate_transport::tls::Security;
 use quorate_util::clock;
 use tokio::time::{Instant, sleep};
 

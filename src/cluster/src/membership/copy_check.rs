@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use quorate_base::NodeId;
 use quorate_common::config::Config;
-use quorate_net::transport::{Duplicate, Transport};
 use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
+use quorate_transport::peer::{Duplicate, Transport};
 
 use crate::limits::COPY_CHECK_TIMEOUT;
 

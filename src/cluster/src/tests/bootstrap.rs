@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 use quorate_node::rpc;
+use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 
 use super::fakes::{DEAD_ADDR, SingleNode, any_local_addr};
 use super::harness::until;
@@ -32,7 +32,7 @@ impl Handler for Left {
 async fn join_falls_back_to_another_seed() {
     let listen = any_local_addr();
     let net = Net::Tcp;
-    let heartbeat_interval = quorate_net::limits::HEARTBEAT_DEFAULT;
+    let heartbeat_interval = quorate_transport::limits::HEARTBEAT_DEFAULT;
     let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval })
         .await
         .unwrap();

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
-use quorate_net::transport::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
+use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl FakePeer {
             node,
             listen: any_local_addr(),
             net: Net::Tcp,
-            heartbeat: quorate_net::limits::HEARTBEAT_DEFAULT,
+            heartbeat: quorate_transport::limits::HEARTBEAT_DEFAULT,
         })
         .await
         .unwrap();

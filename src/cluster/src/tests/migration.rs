@@ -10,11 +10,11 @@ use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
-use quorate_net::transport::PeerState;
 use quorate_node::metadata::new_operation;
 use quorate_node::{Read, ReadOk, Scope};
 use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};
 use quorate_state::map::ValuePart;
+use quorate_transport::peer::PeerState;
 use tokio::time::Instant;
 
 use super::fakes::{key, within};

@@ -36,7 +36,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
 use quorate_base::{GroupId, NodeId};
-use quorate_net::transport::{Health, Lane, Transport};
+use quorate_transport::peer::{Health, Lane, Transport};
 use raft_store::messages;
 use raft_store::types::{LeaderId, LogId, TypeConfig, Vote};
 use tokio::time::Instant;

@@ -23,7 +23,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::codec::{DecodeError, Decoder, put_option};
 use quorate_base::{NodeId, task};
-use quorate_net::transport::{Lane, Responder};
+use quorate_transport::peer::{Lane, Responder};
 use quorate_wal::SharedLog;
 use raft_store::messages;
 use raft_store::types::LogId;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
-use quorate_net::limits::STALL_MAX;
-use quorate_net::transport::Transport;
+use quorate_transport::limits::STALL_MAX;
+use quorate_transport::peer::Transport;
 use raft_store::types::{LeaderId, LogId, TypeConfig};
 use tokio::time::Instant;
 

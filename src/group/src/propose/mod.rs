@@ -31,11 +31,11 @@ use quorate_common::metrics::{Histogram, histogram};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, Reply, SetNamespaces, SkipVersions,
     TaggedProposal, encode_commands, is_cleanup,
 };
+use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use raft_store::types::{Callback, LeaderId, TypeConfig};
 use throttle::WriteThrottle;
 use tokio::sync::{Semaphore, mpsc, oneshot};

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_value};
 use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::batching::Execution;
-use quorate_net::transport::{Lane, Transport};
+use quorate_transport::peer::{Lane, Transport};
 use quorate_util::clock::boot_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;

@@ -7,7 +7,7 @@
 //! Heartbeats and votes are never delayed.
 
 use quorate_base::NodeId;
-use quorate_net::transport::{PeerState, Transport};
+use quorate_transport::peer::{PeerState, Transport};
 use tokio::time::timeout;
 
 use crate::limits::{RECONNECT_BACKOFF, RECONNECT_BACKOFF_MAX};
@@ -35,7 +35,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use quorate_net::transport::{CallOrigin, Handler, Net, Responder, TransportConfig};
+    use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, TransportConfig};
     use tokio::time::Instant;
 
     use super::*;
@@ -45,7 +45,7 @@ mod tests {
 
     async fn transport(node: NodeId) -> Transport {
         let listen = (Ipv4Addr::LOCALHOST, 0).into();
-        let heartbeat = quorate_net::limits::HEARTBEAT_DEFAULT;
+        let heartbeat = quorate_transport::limits::HEARTBEAT_DEFAULT;
         Transport::bind(TransportConfig { node, listen, net: Net::Tcp, heartbeat }).await.unwrap()
     }
 

@@ -12,7 +12,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, V
 use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder};
 use quorate_base::{NodeId, task};
-use quorate_net::transport::{Responder, Service};
+use quorate_transport::peer::{Responder, Service};
 use raft_store::messages;
 use raft_store::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig};
 use tokio::sync::mpsc;

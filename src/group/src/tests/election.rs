@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::NodeId;
 use quorate_base::codec::put_value;
-use quorate_net::transport::Lane;
+use quorate_transport::peer::Lane;
 use raft_store::messages;
 use raft_store::types::{TypeConfig, Vote};
 use tokio::time::Instant;

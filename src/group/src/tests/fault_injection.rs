@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_base::NodeId;
 use quorate_base::codec::Decoder;
-use quorate_net::transport::{CallOrigin, Handler, Responder, Service};
+use quorate_transport::peer::{CallOrigin, Handler, Responder, Service};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 

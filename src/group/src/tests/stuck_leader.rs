@@ -4,7 +4,7 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use quorate_base::NodeId;
-use quorate_net::transport::Connectivity;
+use quorate_transport::peer::Connectivity;
 use quorate_wal::{EntryId, LogEntry, OnDurable};
 use tokio::sync::oneshot;
 

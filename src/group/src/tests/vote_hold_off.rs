@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::raft::{VoteRequest, VoteResponse};
 use quorate_base::NodeId;
-use quorate_net::transport::{Lane, Service};
+use quorate_transport::peer::{Lane, Service};
 use raft_store::messages;
 use raft_store::types::{TypeConfig, Vote};
 use tokio::time::Instant;

@@ -15,7 +15,7 @@ use quorate_auth::acl_log::Denial;
 use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::admission::Ticket;
+use quorate_transport::admission::Ticket;
 use quorate_util::clock;
 
 use crate::problem::ApiError;

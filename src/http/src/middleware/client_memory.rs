@@ -12,7 +12,7 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use quorate_common::client_memory::{ClientAccount, MemoryCharge};
 use quorate_common::limits::CLIENT_MEMORY_UNIT_BYTES;
-use quorate_net::tls::Stream;
+use quorate_transport::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::HTTP_HEAD_BYTES_MAX;

@@ -13,7 +13,7 @@ pub(crate) use groups::LeaderChanges;
 use quorate_base::NodeId;
 use quorate_common::metrics::Scrape;
 use quorate_common::task_supervision;
-use quorate_net::transport::{Lane, PeerState, Transport};
+use quorate_transport::peer::{Lane, PeerState, Transport};
 use quorate_wal::WalHistograms;
 pub(crate) use requests::OperationMetrics;
 

@@ -11,8 +11,8 @@ use quorate_common::error::{Error, Result};
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Group, GroupQuery, LeadershipProof, ReadEpochs, ReadIndexError};
-use quorate_net::transport::CallError;
 use quorate_state::map::ValuePart;
+use quorate_transport::peer::CallError;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;
 

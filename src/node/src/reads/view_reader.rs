@@ -7,7 +7,7 @@ use quorate_base::NodeId;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::wire;
-use quorate_net::transport::{Lane, Service};
+use quorate_transport::peer::{Lane, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 

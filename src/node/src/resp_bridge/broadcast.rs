@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_base::{NodeId, mutant, task};
 use quorate_group::wire;
-use quorate_net::transport::{Health, PeerState};
+use quorate_transport::peer::{Health, PeerState};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;

@@ -16,7 +16,7 @@ use quorate_base::codec::DecodeError;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_net::transport::{CallError, PeerState};
+use quorate_transport::peer::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 
 use crate::limits::LEADER_CHECK_INTERVAL;

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
-use quorate_net::transport::{CallError, Health, Lane, Service};
+use quorate_transport::peer::{CallError, Health, Lane, Service};
 
 use super::Router;
 

@@ -18,7 +18,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_group::Group;
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
+use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 
 use self::leader_cache::LeaderCache;

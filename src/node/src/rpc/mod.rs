@@ -10,7 +10,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Error;
 use quorate_common::trace::RequestTrace;
 use quorate_group::{Batch, UsedNamespaces, wire};
-use quorate_net::transport::Service;
+use quorate_transport::peer::Service;
 use serde::{Deserialize, Serialize};
 
 pub use read::{GroupRead, GroupResponse, ToRead, put_read, put_response};

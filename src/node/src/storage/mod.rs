@@ -33,7 +33,7 @@ use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_common::config::{Config, units};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Group, GroupDeps, SnapshotReceiver};
-use quorate_net::transport::{PeerState, Transport};
+use quorate_transport::peer::{PeerState, Transport};
 pub(crate) use replica_registry::Replicas;
 use saves::Saves;
 pub use saves::{DumpFuture, SaveError, SaveStatus, dump_fingerprint};

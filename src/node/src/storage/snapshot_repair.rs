@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_base::codec::{DecodeError, Decoder, put_u64};
 use quorate_base::{GroupId, NodeId, task};
 use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
-use quorate_net::transport::{CallError, CallOrigin, Lane, Responder, Service};
+use quorate_transport::peer::{CallError, CallOrigin, Lane, Responder, Service};
 
 use crate::errors::conflict;
 use crate::limits::{REPAIR_RETRY, REPAIR_STALLED_MAX, REPAIR_TIMEOUT};

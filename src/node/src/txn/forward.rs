@@ -15,10 +15,10 @@ use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint
 use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::wire;
-use quorate_net::transport::{CallError, Responder};
 use quorate_state::command::{
     DelegatedResult, ProposalTag, Replies, decode_commands, encode_commands, put_replies, replies,
 };
+use quorate_transport::peer::{CallError, Responder};
 use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

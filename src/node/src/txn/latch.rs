@@ -10,7 +10,7 @@ use quorate_base::key::Key;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_group::{Group, LatchId, LatchTicket, wire};
-use quorate_net::transport::{Lane, Responder, Transport};
+use quorate_transport::peer::{Lane, Responder, Transport};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

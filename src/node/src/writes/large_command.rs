@@ -9,11 +9,11 @@ use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, Group};
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
 use quorate_state::chunk::ValueWriter;
 use quorate_state::command::{
     ApplyStaged, Command, Growth, Rejection, Replies, Reply, StageStart, decode_commands,
 };
+use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::Instant;
 
 use super::Writer;

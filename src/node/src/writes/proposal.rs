@@ -15,11 +15,11 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Batch, Contended, ProposeError};
-use quorate_net::limits::PROPOSAL_BYTES_MAX;
-use quorate_net::transport::CallError;
 use quorate_state::command::{
     Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
 };
+use quorate_transport::limits::PROPOSAL_BYTES_MAX;
+use quorate_transport::peer::CallError;
 use quorate_util::outcome::Outcome;
 use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

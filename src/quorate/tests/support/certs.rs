@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use quorate_common::config::Config;
-use quorate_net::tls::Dialer;
-use quorate_net::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
+use quorate_transport::tls::Dialer;
+use quorate_transport::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use quorate_util::clock::wall_ms;
 use tempfile::TempDir;
 

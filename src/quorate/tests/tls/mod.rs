@@ -8,7 +8,7 @@ mod reload;
 use std::io;
 use std::net::SocketAddr;
 
-use quorate_net::tls::Dialer;
+use quorate_transport::tls::Dialer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 

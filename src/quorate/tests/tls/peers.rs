@@ -1,6 +1,6 @@
 //! Mutual TLS between nodes.
 
-use quorate_net::tls::ca::CertificatePurpose;
+use quorate_transport::tls::ca::CertificatePurpose;
 
 use super::{http, metric};
 use crate::support::{Certs, Cluster, Server, eventually, fresh_config, yesterday};

@@ -1,6 +1,6 @@
 //! Rejected TLS connections: plaintext, an untrusted CA, and missing or invalid certificates.
 
-use quorate_net::tls::ca::CertificatePurpose;
+use quorate_transport::tls::ca::CertificatePurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -89,7 +89,7 @@ async fn client_auth_requires_a_valid_certificate() {
     // The client trusts the server, but its own certificate is from another CA.
     let untrusted = {
         let [cert, key] = ["client.pem", "client.key"].map(|name| other.file(name));
-        quorate_net::tls::Dialer::from_files(&certs.file("ca.pem"), Some((&cert, &key))).unwrap()
+        quorate_transport::tls::Dialer::from_files(&certs.file("ca.pem"), Some((&cert, &key))).unwrap()
     };
     let cases =
         [(certs.dialer(), "no-certificate"), (certs.dialer_as("late"), "expired"), (untrusted, "untrusted")];

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use quorate_net::tls::Dialer;
-use quorate_net::tls::ca::CertificatePurpose;
+use quorate_transport::tls::Dialer;
+use quorate_transport::tls::ca::CertificatePurpose;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

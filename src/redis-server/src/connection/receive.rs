@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use quorate_commands::protocol::parse::Parser;
-use quorate_net::tls::Stream;
+use quorate_transport::tls::Stream;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@ use std::future::pending;
 use quorate_cluster::Starting;
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind};
-use quorate_net::listener::testing::responses_at_shutdown;
+use quorate_transport::listener::testing::responses_at_shutdown;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId as _;
-use quorate_net::transport::{Net, Transport, TransportConfig};
+use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_wal::{LogEntry, WalOptions};
 use raft_store::Leaderships;
 use raft_store::types::LeaderId;
@@ -39,7 +39,7 @@ impl Disk {
                 node: NODE,
                 listen,
                 net: Net::Tcp,
-                heartbeat: quorate_net::limits::HEARTBEAT_DEFAULT,
+                heartbeat: quorate_transport::limits::HEARTBEAT_DEFAULT,
             })
             .await
             .unwrap(),

@@ -12,7 +12,7 @@ use super::super::options::Tuning;
 use super::super::{CallError, Lane, Net, Responder, Transport, TransportConfig};
 use super::harness::*;
 use crate::limits::PEER_QUEUE_BYTES_MAX;
-use crate::transport::options::FRAGMENT_BYTES;
+use crate::peer::options::FRAGMENT_BYTES;
 
 async fn listener_for(one: &Transport) -> TcpListener {
     let listener = TcpListener::bind(any_port()).await.unwrap();

@@ -1,8 +1,8 @@
 //! Networking and security: the RPC transport between nodes, TLS, and listeners.
 //!
-//! - [`transport::Transport`] connects a node to its peers. Create it with `bind`, pass a
-//!   [`transport::Handler`] to `serve`, register peers with `set_peer`, and send requests with `call`. A
-//!   [`transport::CallError`] states whether the request may have arrived.
+//! - [`peer::Transport`] connects a node to its peers. Create it with `bind`, pass a
+//!   [`peer::Handler`] to `serve`, register peers with `set_peer`, and send requests with `call`. A
+//!   [`peer::CallError`] states whether the request may have arrived.
 //! - [`tls::Security`] loads a node's certificates for the peer and client ports, and reloads them when they
 //!   change.
 //! - [`listener`] accepts TCP connections.
@@ -15,5 +15,5 @@
 pub mod admission;
 pub mod limits;
 pub mod listener;
+pub mod peer;
 pub mod tls;
-pub mod transport;

@@ -1,8 +1,8 @@
 //! How frames are packed, cut and sent.
 
 use super::*;
-use crate::transport::network_backend::Net;
-use crate::transport::options::Tuning;
+use crate::peer::network_backend::Net;
+use crate::peer::options::Tuning;
 
 #[tokio::test]
 async fn frames_of_all_sizes_round_trip() {
