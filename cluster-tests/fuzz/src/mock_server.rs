@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_base::key::Key;
 use quorate_base::limits::FLOAT_TEXT_BYTES_MAX;
-use quorate_commands::commands::keyspace::{matching, random_key_reply, scan_reply};
 use quorate_commands::plan::{Applied, Context, KeyspaceOp, Plan, PopPlan, ReadResult};
+use quorate_commands::planners::keyspace::{matching, random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
 use quorate_node::request_types::Few;
 use quorate_state::command::{BatchBuilder, Command, Replies};
@@ -51,7 +51,7 @@ impl Server {
     pub fn call(&mut self, frame: &[Bytes]) -> Value {
         self.time_ms += STEP_MS;
         self.context.wall_ms += STEP_MS;
-        let Some(command) = quorate_commands::commands::find(&frame[0]) else {
+        let Some(command) = quorate_commands::planners::find(&frame[0]) else {
             return Value::err("unknown command");
         };
         if !command.spec.accepts_arity(frame.len()) {

@@ -60,9 +60,9 @@ impl Mutator {
 
     /// Generates a data command with roughly the right number of arguments.
     fn command(&mut self) -> Vec<Vec<u8>> {
-        let count = quorate_commands::commands::commands().count();
+        let count = quorate_commands::planners::commands().count();
         let at = self.below(count);
-        let spec = quorate_commands::commands::commands().nth(at).map(|command| command.spec);
+        let spec = quorate_commands::planners::commands().nth(at).map(|command| command.spec);
         let Some(spec) = spec else { return Vec::new() };
         let needed = spec.arity.unsigned_abs() as usize - 1;
         let takes_more = spec.arity < 0 && self.below(2) == 0;

@@ -6,8 +6,8 @@ use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::hash_field::{self, FieldReply};
 use quorate_checker::history::{Input, Outcome};
-use quorate_commands::commands;
 use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
+use quorate_commands::planners;
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::{ReadOk, WriteOk};
@@ -28,7 +28,7 @@ const CONTEXT: Context = Context {
 
 fn plan(args: Vec<String>) -> Plan {
     let args: Vec<Bytes> = args.into_iter().map(Bytes::from).collect();
-    let command = commands::find(&args[0]).expect("the command exists");
+    let command = planners::find(&args[0]).expect("the command exists");
     command.plan(&CONTEXT, &args[1..]).expect("the arguments are valid")
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_commands::command_info::{self, CATEGORIES, CommandInfo};
-use quorate_commands::commands::unsupported::{EMPTY_CATEGORIES, is_newer_command};
+use quorate_commands::planners::unsupported::{EMPTY_CATEGORIES, is_newer_command};
 use serde::{Deserialize, Serialize};
 
 use crate::rule_error::RuleProblem;

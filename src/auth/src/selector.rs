@@ -6,7 +6,7 @@ use std::fmt;
 
 use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_commands::command_info::CommandInfo;
-use quorate_commands::commands::glob::Glob;
+use quorate_commands::planners::glob::Glob;
 use serde::{Deserialize, Serialize};
 
 use crate::command_rules::CommandRules;

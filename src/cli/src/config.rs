@@ -13,7 +13,7 @@ use quorate_cli_base::error::Failure;
 use quorate_cli_base::output::{Format, Output, warn};
 use quorate_cli_base::text_format::Table;
 use quorate_commands::command_info;
-use quorate_commands::commands::unsupported::is_newer_command;
+use quorate_commands::planners::unsupported::is_newer_command;
 use quorate_common::config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
 use quorate_common::config::node_defaults;
 use quorate_common::config::settings::{SETTINGS, Setting, Settings};

@@ -77,14 +77,14 @@ fn front_ends_do_not_use_raft_or_the_transport() {
     for word in ["quorate_group", "quorate_wal", "quorate_transport::peer"] {
         assert_unused(
             word,
-            &["src/http", "src/commands", "src/redis-server", "src/cli", "src/cli-base", "src/import"],
+            &["src/http", "src/redis/commands", "src/redis/server", "src/cli", "src/cli-base", "src/import"],
             &[],
         );
     }
     // `quorate repair` parses the addresses of log entries.
     assert_unused(
         "raft_store",
-        &["src/http", "src/commands", "src/redis-server", "src/cli", "src/cli-base", "src/import"],
+        &["src/http", "src/redis/commands", "src/redis/server", "src/cli", "src/cli-base", "src/import"],
         &["src/cli/src/repair"],
     );
 }
@@ -92,8 +92,8 @@ fn front_ends_do_not_use_raft_or_the_transport() {
 #[test]
 fn front_ends_do_not_use_each_other() {
     assert_unused("quorate_redis_server", &["src/http"], &[]);
-    assert_unused("quorate_http", &["src/redis-server"], &[]);
-    assert_unused("quorate_node", &["src/commands"], &[]);
+    assert_unused("quorate_http", &["src/redis/server"], &[]);
+    assert_unused("quorate_node", &["src/redis/commands"], &[]);
 }
 
 #[test]

@@ -158,7 +158,7 @@ mod tests {
         let covered: BTreeSet<String> =
             cases().filter_map(|(_, case)| measured(case)).map(str::to_lowercase).collect();
         let all: BTreeSet<String> =
-            quorate_commands::commands::commands().map(|command| command.spec.name.to_owned()).collect();
+            quorate_commands::planners::commands().map(|command| command.spec.name.to_owned()).collect();
         assert_eq!(covered, all);
     }
 

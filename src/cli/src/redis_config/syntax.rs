@@ -7,7 +7,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use quorate_commands::commands::glob::Glob;
+use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::parse::split_arguments;
 
 use crate::limits::REDIS_INCLUDE_DEPTH_MAX;

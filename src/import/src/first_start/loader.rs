@@ -17,8 +17,8 @@ use quorate_base::key::{Key, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_cli_base::error::Failure;
 use quorate_cli_base::progress::Counter;
 use quorate_cluster::ClusterNode;
-use quorate_commands::commands;
-use quorate_commands::commands::spec::{KeyPositions, Property};
+use quorate_commands::planners;
+use quorate_commands::planners::spec::{KeyPositions, Property};
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::config::Config;
 use quorate_node::{JsonCommands, RedisCommands as _};
@@ -321,7 +321,7 @@ impl<'a> Loader<'a> {
 /// Returns whether a command may use more than the keys of the selected database, as `MOVE`, `FLUSHALL` and
 /// scripts do.
 fn may_span_databases(frame: &Frame) -> bool {
-    commands::find(&frame[0]).is_none_or(|command| {
+    planners::find(&frame[0]).is_none_or(|command| {
         command.spec.has(Property::WritesOtherDatabase)
             || command.spec.resolve(&frame[1..]).is_none_or(|called| called.keys == KeyPositions::NONE)
     })

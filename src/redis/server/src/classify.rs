@@ -1,0 +1,99 @@
+//! The one place that decides how a data command is executed, in a pipeline, in a `MULTI` block or over HTTP.
+//!
+//! There are two executors. The log executes store commands, and an [overlay](crate::scripting) executes
+//! whatever needs intermediate results or much time. A script always has an overlay.
+
+use bytes::Bytes;
+use quorate_base::key::Key;
+use quorate_base::limits::IMPORT_EXPANSION_MAX;
+use quorate_cluster::ClusterNode;
+use quorate_commands::plan::Plan;
+use quorate_commands::planners::collections::block_timeout;
+use quorate_commands::planners::spec::{KeyPositions, Property, Spec};
+use quorate_common::client_memory::MemoryCharge;
+use quorate_state::command::Command;
+use quorate_state::rdb::RdbValue;
+
+use crate::limits::RESP_INLINE_DUMP_BYTES_MAX;
+
+/// How a planned command is executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// It joins the commands around it, in a run or in the transaction of a `MULTI` block.
+    Shared,
+    /// It joins a run. Its conditions must not guard other commands, so a `MULTI` block needs an overlay.
+    Conditional,
+    /// It may wait, so it is executed alone. In a `MULTI` block, where nothing waits, it is `Shared`.
+    Blocking,
+    /// It may take several requests, so it is executed alone. A `MULTI` block needs an overlay.
+    Alone,
+    /// It is executed like a script: on a worker thread, and with remote collections left where they are.
+    Overlay,
+}
+
+/// Returns whether a command goes to an overlay without being planned, because that would stall the event
+/// loop.
+#[inline]
+pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
+    let is_large = |argument: &Bytes| {
+        argument.len() > RESP_INLINE_DUMP_BYTES_MAX
+            || argument.len() * IMPORT_EXPANSION_MAX > RESP_INLINE_DUMP_BYTES_MAX
+                && RdbValue::expands_beyond(argument, RESP_INLINE_DUMP_BYTES_MAX)
+    };
+    spec.has(Property::SlowToPlan) && arguments.iter().any(is_large)
+}
+
+/// Returns the route of a plan, and adds the values that planning has decoded to a client's `charge`.
+#[inline(always)]
+pub(crate) fn classify(
+    node: &ClusterNode,
+    spec: &Spec,
+    arguments: &[Bytes],
+    plan: &Plan,
+    charge: &mut MemoryCharge,
+) -> Route {
+    let is_remote = |key: &Key| node.group_of(key).is_ok_and(|group| !node.storage().has_replica(group));
+    match plan {
+        Plan::Immediate(_) => Route::Shared,
+        Plan::Read { .. } if spec.keys == KeyPositions::STREAMS => Route::Blocking,
+        Plan::Read { reads, .. } => {
+            let is_slow = |(key, part): &(Key, _)| {
+                is_remote(key) || node.estimate_read_bytes(key, part) > RESP_INLINE_DUMP_BYTES_MAX
+            };
+            if spec.has(Property::EncodesValue) && reads.iter().any(is_slow) {
+                Route::Overlay
+            } else {
+                Route::Shared
+            }
+        }
+        Plan::Write { commands, .. } => {
+            if spec.has(Property::SlowToPlan) {
+                // The value also exists in its encoded form while it is proposed.
+                charge.set(charge.bytes() + 2 * commands.iter().map(Command::bytes).sum::<usize>());
+            }
+            match &commands[..] {
+                [moved @ Command::MoveMember(_)]
+                    if node.spans_groups(moved.keys()) && moved.keys().any(is_remote) =>
+                {
+                    Route::Overlay
+                }
+                // If the log rejects it, it moves to an overlay, and no later command may have overtaken it.
+                [write] if write.may_be_too_costly() => Route::Alone,
+                _ if block_timeout(spec, arguments).is_some() => Route::Blocking,
+                writes if writes.iter().any(has_conditions) => Route::Conditional,
+                _ => Route::Shared,
+            }
+        }
+        Plan::Wait(_) => Route::Blocking,
+        Plan::Pop(..) | Plan::Keyspace(_) => Route::Alone,
+        Plan::Steps(_) => Route::Overlay,
+    }
+}
+
+fn has_conditions(command: &Command) -> bool {
+    match command {
+        Command::Txn(txn) => !txn.watched.is_empty(),
+        // Replicas could not decode a transaction that contains such a command.
+        other => !other.can_be_nested(),
+    }
+}

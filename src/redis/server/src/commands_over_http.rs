@@ -1,0 +1,306 @@
+//! Executes Redis commands received as JSON over HTTP, and converts the replies to JSON. Each request runs in
+//! its own temporary session.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use quorate_auth::Caller;
+use quorate_base::blocking;
+use quorate_base::limits::HEAVY_READ_BYTES;
+use quorate_commands::errors;
+use quorate_commands::planners::collections::block_timeout;
+use quorate_commands::planners::spec::Property;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_common::error::Error;
+use quorate_common::trace;
+use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
+use serde_json::{Value as Json, json};
+
+use crate::connection::Registration;
+use crate::limits::RESP_OUTPUT_BYTES_MAX;
+use crate::server::{pubsub, sentinel, transaction_rejection};
+use crate::session::{ListenerKind, Session};
+use crate::{Resp, RespShared, command_table, executor, scripting};
+
+const EVICTED: &str =
+    "The replies were dropped because client buffers exceed --client-memory-max; request less data";
+
+impl RedisCommands for Resp {
+    fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<Json>> {
+        Box::pin(execute_json(self.shared.clone(), commands))
+    }
+
+    fn refusal(&self, commands: &JsonCommands) -> Option<String> {
+        refusal(&commands.commands, commands.is_transaction).map(|reason| format!("ERR {reason}"))
+    }
+
+    fn error_of(&self, reply: &str) -> Option<Error> {
+        errors::from_reply(reply)
+    }
+
+    fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes> {
+        Box::pin(scripting::serve(self.shared.clone(), message))
+    }
+
+    fn handle_broadcast(&self, message: Bytes) -> Bytes {
+        // An empty response makes the sender treat this node as having no subscribers.
+        pubsub::handle_broadcast(&self.shared, message).unwrap_or_default()
+    }
+
+    fn disconnect_subscribers(&self) {
+        self.shared.broker.disconnect_all();
+    }
+
+    fn handle_query(&self, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let shared = self.shared.clone();
+        Box::pin(async move { pubsub::handle_query(&shared, request).await.unwrap_or_default() })
+    }
+
+    fn publish_key_events(&self, batch: KeyEventBatch) -> BoxFuture<'static, bool> {
+        let shared = self.shared.clone();
+        Box::pin(async move {
+            let Some(node) = shared.node() else { return false };
+            pubsub::publish_key_events(node, &shared.broker, &batch).await
+        })
+    }
+
+    fn publish_master_switch(&self, old_address: &str, new_address: &str) {
+        sentinel::publish_switch(&self.shared, old_address, new_address);
+    }
+}
+
+/// Returns why the commands need a session that outlives the request, and what to use instead.
+fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
+    let mut is_in_multi = is_transaction;
+    let mut is_watching = false;
+    for (index, frame) in commands.iter().enumerate() {
+        let Some(entry) = frame.first().and_then(|name| command_table::find(name)) else { continue };
+        let (spec, arguments) = (entry.spec, &frame[1..]);
+        if !spec.accepts_arity(frame.len()) {
+            continue;
+        }
+        let remedy = match spec.name {
+            "quit" | "reset" => Some("needs a connection; end the request instead"),
+            // The replies are converted from RESP2.
+            "hello" if arguments.first().is_some_and(|version| version != "2") => {
+                Some("cannot change the protocol over HTTP; use the Redis port for RESP3")
+            }
+            "multi" | "exec" | "discard" | "watch" if is_transaction => Some(
+                "cannot be used in /v1/redis/multi-exec, which adds MULTI and EXEC itself; use /v1/redis/pipeline",
+            ),
+            "client" if spec.call_has(arguments, Property::NoMulti) => {
+                Some("needs a connection for this subcommand; use the Redis port")
+            }
+            _ if spec.call_has(arguments, Property::NoMulti) => {
+                Some("needs a connection; use the Redis port, or GET /v1/watch for changes of keys")
+            }
+            // In a transaction, these commands do not wait in Redis either.
+            _ if !is_in_multi && block_timeout(spec, arguments).is_some() => Some(
+                "cannot wait over HTTP; use the Redis port, or the form that does not block, such as LPOP for BLPOP",
+            ),
+            _ if index + 1 == commands.len() && only_configures_session(spec.name, arguments) => Some(
+                "affects only the later commands of its request; send them together to /v1/redis/pipeline",
+            ),
+            _ => None,
+        };
+        if let Some(remedy) = remedy {
+            return Some(format!("{} {remedy}", spec.name.to_uppercase()));
+        }
+        match spec.name {
+            "multi" => is_in_multi = true,
+            "watch" => is_watching = true,
+            "unwatch" if !is_in_multi => is_watching = false,
+            "exec" | "discard" if is_in_multi => (is_in_multi, is_watching) = (false, false),
+            _ => {}
+        }
+    }
+    if is_in_multi && !is_transaction {
+        return Some(
+            "MULTI needs EXEC in the same request; send the commands to /v1/redis/multi-exec".into(),
+        );
+    }
+    is_watching.then(|| "WATCH ends with its request; use POST /v1/txn with a comparison, or a script".into())
+}
+
+fn only_configures_session(name: &str, arguments: &[Bytes]) -> bool {
+    const CLIENT_SETTINGS: [&str; 6] = ["setname", "setinfo", "tracking", "caching", "no-evict", "no-touch"];
+    let is_setting =
+        |word: &Bytes| CLIENT_SETTINGS.iter().any(|setting| word.eq_ignore_ascii_case(setting.as_bytes()));
+    match name {
+        "select" | "auth" | "readonly" | "readwrite" => true,
+        "hello" => !arguments.is_empty(),
+        "client" => arguments.first().is_some_and(is_setting),
+        _ => false,
+    }
+}
+
+async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Json> {
+    let JsonCommands { caller, mut commands, is_transaction, base64 } = request;
+    if let Some(Value::Error(error)) = commands.iter().find_map(rejection) {
+        return vec![json!({ "error": error })];
+    }
+    let count = commands.len();
+    let code = if commands.iter().all(only_reads) { "OOM" } else { "UNKNOWN" };
+    if is_transaction {
+        let command = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
+        commands.insert(0, command("MULTI"));
+        commands.push(command("EXEC"));
+    }
+    let Some(out) = execute(shared, caller, &commands).await else {
+        return vec![json!({ "error": format!("{code} {EVICTED}") }); if is_transaction { 1 } else { count }];
+    };
+    let is_heavy = out.len() > HEAVY_READ_BYTES;
+    blocking::compute_if(is_heavy, move || to_json(&out, count, is_transaction, base64)).await
+}
+
+/// Converts the encoded replies to `count` commands.
+fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> Vec<Json> {
+    let mut reader = ReplyReader { remaining: replies, base64 };
+    if !is_transaction {
+        return (0..count).map(|_| reader.result()).collect();
+    }
+    // The first rejected command's error is more informative than the resulting error of `EXEC`.
+    let queued: Vec<Json> = (0..=count).map(|_| reader.result()).collect();
+    let error = queued.into_iter().find(|reply| reply.get("error").is_some());
+    error.map_or_else(|| reader.results(), |error| vec![error])
+}
+
+/// Returns whether a command certainly changes nothing, so that its outcome is known even without its reply.
+fn only_reads(frame: &Frame) -> bool {
+    command_table::find(&frame[0]).is_some_and(|entry| entry.spec.flags.contains(&"readonly"))
+}
+
+/// Returns the error for a command whose replies could not be parsed back, or `None` if it is allowed.
+fn rejection(frame: &Frame) -> Option<Value> {
+    let Some(name) = frame.first() else { return Some(Value::err("empty command")) };
+    transaction_rejection(command_table::find(name)?.spec, &frame[1..])
+}
+
+/// Executes commands and returns their encoded replies. Returns `None` if the client was evicted.
+async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) -> Option<BytesMut> {
+    let unspecified = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+    let addr = trace::client().unwrap_or(unspecified);
+    let client = shared.clients(ListenerKind::Standalone).register(addr, unspecified);
+    let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
+    let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
+    session.translates_errors = false;
+    session.sign_in(caller);
+    let mut out = BytesMut::new();
+    let mut at = 0;
+    while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
+        let run = executor::execute_run(&shared, &mut session, commands, at, &mut out);
+        at = trace::scope(trace::Protocol::Resp, Box::pin(run)).await;
+        if session.client.account.is_evicted() {
+            return None;
+        }
+        // Blocking commands do not block over HTTP.
+        if let Some(blocked) = &mut session.blocked {
+            blocked.finish_with(Value::NullArray);
+        }
+    }
+    for _ in at..commands.len() {
+        session.write_reply(
+            &Value::err(format_args!(
+                "not executed: the replies to the preceding commands reached the limit of \
+                 {RESP_OUTPUT_BYTES_MAX} bytes; send this command in another request"
+            )),
+            &mut out,
+        );
+    }
+    Some(out)
+}
+
+/// Parses RESP2 replies into JSON.
+struct ReplyReader<'a> {
+    remaining: &'a [u8],
+    base64: bool,
+}
+
+impl<'a> ReplyReader<'a> {
+    /// Returns the next reply as an object with either `result` or `error`.
+    fn result(&mut self) -> Json {
+        if self.remaining.first() == Some(&b'-') {
+            json!({ "error": self.next() })
+        } else {
+            json!({ "result": self.next() })
+        }
+    }
+
+    /// Returns the individual replies within an `EXEC` reply, or its single error.
+    fn results(&mut self) -> Vec<Json> {
+        if self.remaining.first() != Some(&b'*') {
+            return vec![self.result()];
+        }
+        let count = std::str::from_utf8(&self.line()[1..]).ok().and_then(|count| count.parse().ok());
+        (0..count.unwrap_or(0)).map(|_| self.result()).collect()
+    }
+
+    fn next(&mut self) -> Json {
+        let line = self.line();
+        let Some((kind, line)) = line.split_first() else { return Json::Null };
+        let text = String::from_utf8_lossy(line);
+        let number = || text.parse::<i64>().unwrap_or(-1);
+        match (kind, number()) {
+            (b':', _) => json!(number()),
+            (b'$', len @ 0..) => {
+                let (bytes, rest) = self.remaining.split_at((len as usize).min(self.remaining.len()));
+                self.remaining = rest.get(2..).unwrap_or_default();
+                self.string(bytes)
+            }
+            (b'*', count @ 0..) => (0..count).map(|_| self.next()).collect(),
+            (b'$' | b'*', _) => Json::Null,
+            (b'+', _) if line != b"OK" => self.string(line),
+            _ => json!(text),
+        }
+    }
+
+    fn line(&mut self) -> &'a [u8] {
+        let end =
+            self.remaining.windows(2).position(|bytes| bytes == b"\r\n").unwrap_or(self.remaining.len());
+        let (line, rest) = self.remaining.split_at(end);
+        self.remaining = rest.get(2..).unwrap_or_default();
+        line
+    }
+
+    fn string(&self, bytes: &[u8]) -> Json {
+        if self.base64 {
+            return json!(BASE64_STANDARD.encode(bytes));
+        }
+        // No RESP2 reply is an object, so the marker cannot be mistaken for a value.
+        std::str::from_utf8(bytes)
+            .map_or_else(|_| json!({ "value_b64": BASE64_STANDARD.encode(bytes) }), Json::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_binary_strings_are_marked_as_base64() {
+        let mut reader = ReplyReader { remaining: b"*2\r\n$1\r\na\r\n$1\r\n\xff\r\n", base64: false };
+        assert_eq!(reader.result(), json!({ "result": ["a", { "value_b64": "/w==" }] }));
+    }
+
+    #[test]
+    fn replies_use_upstash_format() {
+        let read =
+            |base64, text: &str| ReplyReader { remaining: text.as_bytes(), base64 }.result().to_string();
+        for (encoded, plain, base64) in [
+            ("+OK\r\n", r#"{"result":"OK"}"#, r#"{"result":"OK"}"#),
+            ("+PONG\r\n", r#"{"result":"PONG"}"#, r#"{"result":"UE9ORw=="}"#),
+            (":-5\r\n", r#"{"result":-5}"#, r#"{"result":-5}"#),
+            ("$2\r\nhi\r\n", r#"{"result":"hi"}"#, r#"{"result":"aGk="}"#),
+            ("$-1\r\n", r#"{"result":null}"#, r#"{"result":null}"#),
+            ("*2\r\n$0\r\n\r\n*1\r\n:1\r\n", r#"{"result":["",[1]]}"#, r#"{"result":["",[1]]}"#),
+            ("-ERR no\r\n", r#"{"error":"ERR no"}"#, r#"{"error":"ERR no"}"#),
+        ] {
+            assert_eq!((read(false, encoded), read(true, encoded)), (plain.to_owned(), base64.to_owned()));
+        }
+    }
+}

@@ -1,0 +1,445 @@
+//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands
+//! for the same group thus share a read index round or a log entry.
+//!
+//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log
+//! too, in order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some
+//! commands can do either.
+
+mod pop;
+mod prepare;
+mod read_through;
+mod run;
+mod script_batch;
+mod send_reply;
+mod slow_request;
+mod tracking_invalidations;
+mod unbatched;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use quorate_auth::{Caller, Denied};
+use quorate_base::blocking;
+use quorate_base::key::Key;
+use quorate_cluster::ClusterNode;
+use quorate_commands::errors;
+use quorate_commands::plan::{Context, ReadReplyBuilder};
+use quorate_commands::planners::spec::Property;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_common::config::Consistency;
+use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_common::namespace::ReplicationMode;
+use quorate_common::task_supervision::YieldBudget;
+use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_common::{Few, trace};
+use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
+use quorate_state::command::{Command, Reply};
+use quorate_state::map::ValuePart;
+use quorate_util::clock;
+use quorate_util::outcome::Outcome;
+use tokio::time::Instant;
+use tracing::{Instrument as _, Span};
+
+use self::prepare::{Alone, Next};
+use self::run::{CommandRun, Step};
+use self::send_reply::is_large;
+use self::slow_request::RunStart;
+use crate::large_reply::BuildCost;
+use crate::limits::{
+    RESP_BATCH_COMMANDS_MAX, RESP_FEW_ARGUMENTS_MAX, RESP_LOGGED_VALUE_BYTES_MAX, RESP_YIELD_CHECK_BYTES,
+};
+use crate::reply::{read_reply, write_reply};
+use crate::server::{Call, ServerCommand};
+use crate::session::{GroupFilter, ListenerKind, Session};
+use crate::{RespShared, acl, command_table, transaction};
+
+/// Executes one run of `frames`, starting at index `at`, and appends the replies to `out`. Returns the index
+/// of the next command to execute. The caller provides the [`trace::scope`].
+pub(crate) async fn execute_run(
+    shared: &RespShared,
+    session: &mut Session,
+    frames: &[Frame],
+    at: usize,
+    out: &mut BytesMut,
+) -> usize {
+    let started_ns = clock::boot_ns();
+    let Some(node) = shared.node() else {
+        let reply = Value::Error(errors::LOADING.to_owned());
+        let entry = command_table::find(&frames[at][0]);
+        shared.metrics.record_rejection(entry.map(|entry| entry.row), &reply);
+        session.write_reply(&reply, out);
+        session.on_transient_rejection(entry);
+        shared.metrics.record_latency(1, clock::since(started_ns));
+        return at + 1;
+    };
+    let first = session.commands + 1;
+    let client = session.client.id;
+    let context = session.context(node.namespaces().databases());
+    let caller = acl::caller(node.authenticator(), session, context.wall_ms);
+    let is_authenticated = caller.is_ok();
+    // Protected mode says why it refuses a client, once.
+    session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
+    if is_authenticated {
+        session.write_queued_messages(&shared.broker, out);
+    }
+    let start = RunStart::new(session, &frames[at]);
+    let replies_at = out.len();
+    let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
+    if let Some(tracking) = &mut session.tracking {
+        let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
+        frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
+    }
+    let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
+    let deadline = Instant::now() + node.request_timeout();
+    let mut executor =
+        Executor { shared, node, context, caller, session, started_ns, deadline, uncached: None };
+    let next = match span {
+        Some(span) => Box::pin(executor.advance(frames, at, out).instrument(span)).await,
+        None => executor.advance(frames, at, out).await,
+    };
+    executor.invalidate_uncached(out);
+    session.decoded_charge.set(0);
+    let stats = trace::end_request();
+    if session.tracking.is_some() {
+        Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
+    }
+    // The run size shrinks when replies hit their limit. Double it again after each full run.
+    if next == at + session.run_commands_max {
+        session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
+    }
+    session.commands += (next - at) as u64;
+    if is_authenticated && let Some(caller) = &session.caller {
+        node.authenticator().spend(caller, next - at, clock::boot_ns);
+    }
+    let elapsed = clock::since(started_ns);
+    shared.metrics.record_latency((next - at) as u64, elapsed);
+    node.record_latency(Protocol::Resp, &stats, elapsed);
+    // A command that blocks is attempted in several runs, and completes only in the last one.
+    let completed = &frames[at..next];
+    if shared.broker.monitors.is_active() {
+        let context = Context { namespace: start.namespace, ..context };
+        crate::monitor::report(
+            &shared.broker.monitors,
+            completed,
+            context,
+            session.client.addr,
+            is_authenticated,
+        );
+    }
+    let took = elapsed.saturating_sub(stats.timings.blocked);
+    shared.latency_spikes.observe(took);
+    if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
+        let request = start.describe(completed, &session.client, request_id(client, first), &stats);
+        if session.large_reply.is_some() {
+            session.streamed_request = Some(Box::new((request, took)));
+        } else {
+            node.slow_log().record(request, took);
+        }
+    }
+    next
+}
+
+fn start_trace(frame: &Frame, client: u64, command: u64) -> Span {
+    let traced = RequestTrace::begin(Protocol::Resp, name_of(frame), request_id(client, command), None);
+    let span = traced.span().clone();
+    trace::set_trace(traced);
+    span
+}
+
+/// Returns a request id made of the connection's id and the command's sequence number, both starting at 1.
+fn request_id(client: u64, command: u64) -> String {
+    format!("resp-{client}-{command}")
+}
+
+fn name_of(frame: &Frame) -> &'static str {
+    command_table::find(&frame[0]).map_or(UNKNOWN, |entry| entry.spec.name)
+}
+
+const UNKNOWN: &str = "unknown";
+
+struct Executor<'a> {
+    shared: &'a RespShared,
+    node: &'a ClusterNode,
+    context: Context,
+    /// The connection's identity for the duration of this run.
+    caller: Result<Caller, Denied>,
+    session: &'a mut Session,
+    /// When the run began, by the boot clock.
+    started_ns: u64,
+    deadline: Instant,
+    /// Values that a read-through loader fetched for this run but may not cache.
+    uncached: Option<BTreeMap<Key, LoadedKey>>,
+}
+
+impl Executor<'_> {
+    /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of
+    /// data commands is boxed, because this future is part of every connection.
+    async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
+        let has_loader = self.node.read_through().has_loader(self.context.namespace);
+        if has_loader && self.session.queue.is_none() && self.session.batch_refusal.is_none() {
+            // As a trait object, because the compiler's check for `Send` would exceed its recursion limit.
+            match self.load_missing(&frames[at..]).boxed().await {
+                Ok(loaded) => frames = &frames[..at + loaded],
+                Err(error) => {
+                    self.send_reply(error, true, out).await;
+                    return at + 1;
+                }
+            }
+        }
+        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a
+        // run.
+        let may_mix = frames.len() - at > 1 && self.session.tracking.is_none() && !has_loader;
+        let mut run = CommandRun::new(frames.len() - at, may_mix);
+        // A `local` read that follows a logged one could return an older value.
+        let may_log_reads =
+            may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
+        let mut time_slice = YieldBudget::default();
+        for frame in &frames[at..] {
+            let entry = command_table::find(&frame[0]);
+            if frame.len() > RESP_FEW_ARGUMENTS_MAX
+                || entry.is_some_and(|entry| entry.spec.has(Property::SlowToPlan))
+            {
+                time_slice.yield_if_exhausted().await;
+            }
+            if entry.is_some_and(|entry| entry.names_database) {
+                Box::pin(self.catch_up_to_databases(frame)).await;
+            }
+            run.is_next_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
+            // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
+            // this run.
+            if run.is_full() || self.session.queue.is_none() && entry.is_some_and(|entry| run.excludes(entry))
+            {
+                break;
+            }
+            self.context.seed = self.session.next_seed();
+            let row = entry.map(|entry| entry.row);
+            match self.add_to_run(&mut run, entry, frame) {
+                Next::Continue => {}
+                Next::Alone(Alone::Server(ServerCommand::Exec)) if run.multi_at.is_some() => {
+                    let planned =
+                        Box::pin(transaction::plan_batched(self.node, self.context, self.session)).await;
+                    let Some((multi_at, (txn, exec))) = run.multi_at.take().zip(planned) else { break };
+                    run.count_txn_reads(self.node, &txn);
+                    run.needs_replies = true;
+                    run.push_write(row, Step::Exec(multi_at, exec), Few::from([Command::Txn(txn)]));
+                }
+                Next::Alone(alone) if run.steps.is_empty() => {
+                    self.session.client.record_command(row, self.started_ns / 1_000_000);
+                    return at + Box::pin(self.run_alone(alone, row, &frames[at..], out)).await;
+                }
+                Next::Alone(_) | Next::End => break,
+            }
+        }
+        let last = run.steps.last().and_then(|(row, _)| *row);
+        self.session.client.record_command(last, self.started_ns / 1_000_000);
+        at + self.finish(&mut run, out).await
+    }
+
+    fn elapsed(&self) -> Duration {
+        clock::since(self.started_ns)
+    }
+
+    fn call<'c>(&'c mut self, arguments: &'c [Bytes]) -> Call<'c> {
+        Call { shared: self.shared, node: self.node, context: self.context, session: self.session, arguments }
+    }
+
+    fn read(&self, key: Key, part: ValuePart) -> Read {
+        Read { key, consistency: self.session.read_consistency(), max_staleness: None, part }
+    }
+
+    /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
+    /// Commands that failed only because of the others are left for the next run.
+    async fn finish(&mut self, run: &mut CommandRun, out: &mut BytesMut) -> usize {
+        let has_writes = !run.writes.is_empty();
+        let mut found = Vec::new();
+        let mut written = Vec::new();
+        let first = run.first_command_reads();
+        let is_snapshot = first > 1 && first == run.reads.len();
+        if has_writes {
+            let Completed { results, stop } = self.write(run).await;
+            if let Some(stop) = stop {
+                let resumed = run.step_of_write(results.len());
+                run.steps.truncate(resumed);
+                self.resume_after(if stop == Stop::OutOfSpace { 0 } else { resumed });
+            }
+            written = results;
+        } else if self.has_bypassed() {
+            found = Box::pin(self.read_with_bypassed(&run.reads)).await;
+        } else if is_snapshot {
+            found = self.node.read_consistent(&run.reads, self.deadline).await;
+        } else if !run.reads.is_empty() {
+            found = self.node.read_pipeline(&run.reads, first, self.deadline).await.results;
+        }
+        self.complete_reads(&run.reads, &mut found);
+        let mut next_read = 0;
+        let mut written = written.into_iter();
+        // Covers the reads whose size cannot be estimated.
+        let watches_reads = has_writes || self.session.has_large_reads;
+        let mut largest_read = 0;
+        let commands = run.steps.len();
+        let mut time_slice = YieldBudget::default();
+        let mut unchecked_bytes = 0;
+        let elapsed = self.elapsed();
+        for (completed, (row, step)) in run.steps.drain(..).enumerate() {
+            let is_read = matches!(step, Step::Read(..));
+            let reply = match step {
+                Step::Ready(value) => value,
+                Step::Rejected(reply) => {
+                    self.shared.metrics.record_rejection(row, &reply);
+                    self.session.write_reply(&reply, out);
+                    continue;
+                }
+                Step::Queued => {
+                    self.session.write_reply(&Value::Simple("QUEUED"), out);
+                    continue;
+                }
+                Step::Read(_, shape, _) if has_writes => {
+                    self.logged_read_reply(next_result(&mut written), shape)
+                }
+                Step::Read(count, shape, fill) => {
+                    let own = next_read..next_read + count;
+                    next_read = own.end;
+                    // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
+                    let Some(results) = found
+                        .get_mut(own.clone())
+                        .filter(|results| is_snapshot || count == 1 || !may_be_torn(results))
+                    else {
+                        self.resume_after(completed);
+                        return completed;
+                    };
+                    let fill =
+                        fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
+                    if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
+                        // The later reads are repeated. Their results must neither wait for a slow client,
+                        // nor be older than a value for which this command waits.
+                        let results = found.drain(own).collect();
+                        if completed + 1 < commands {
+                            blocking::free(found);
+                            self.resume_after(completed);
+                        }
+                        Box::pin(self.send_slow_read(row, results, shape, fill, out)).await;
+                        return completed + 1;
+                    }
+                    read_reply(&self.context, results, shape)
+                }
+                Step::Exec(_, exec) => {
+                    let result = next_result(&mut written);
+                    let started_ns = self.started_ns;
+                    Box::pin(exec.reply(&mut self.call(&[]), result, started_ns)).await
+                }
+                Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
+            };
+            let bytes = reply.bytes();
+            if watches_reads && is_read {
+                largest_read = bytes.max(largest_read);
+                self.session.has_large_reads = largest_read > RESP_LOGGED_VALUE_BYTES_MAX;
+            }
+            self.shared.metrics.record_call(row, &reply, elapsed);
+            if is_large(&reply, bytes) {
+                Box::pin(self.send_reply(reply, completed + 1 == commands, out)).await;
+            } else {
+                self.write_small(&reply, bytes, out);
+            }
+            unchecked_bytes += bytes;
+            if unchecked_bytes >= RESP_YIELD_CHECK_BYTES {
+                unchecked_bytes = 0;
+                time_slice.yield_if_exhausted().await;
+            }
+        }
+        commands
+    }
+
+    /// Prepares for the rest of a run that has stopped early. The next run has at most one command more than
+    /// `commands`. Otherwise each run would submit the whole rest of the pipeline again, and charge it to the
+    /// rate limit.
+    fn resume_after(&mut self, commands: usize) {
+        self.session.run_commands_max = commands + 1;
+        self.session.rewind_transaction();
+    }
+
+    /// Completes the results of reads with the values of a loader, and tracks their versions.
+    #[inline]
+    fn complete_reads(&mut self, reads: &[Read], found: &mut [Result<ReadOk>]) {
+        self.complete_uncached(reads, found);
+        if let Some(tracking) = &mut self.session.tracking {
+            for (read, found) in reads.iter().zip(found) {
+                if let Ok(found) = found {
+                    tracking.record_read(&read.key, found);
+                }
+            }
+        }
+    }
+
+    fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {
+        let WriteOk { reply, time_ms, .. } = match result {
+            Ok(ok) => ok,
+            // A read changes nothing, so its outcome is never unknown.
+            Err(mut error) => {
+                if error.outcome == Some(Outcome::Unknown) {
+                    error.detail = "no result arrived for the batch that contained this read".to_owned();
+                }
+                return errors::to_reply(&error.without_outcome());
+            }
+        };
+        let replies = match reply {
+            Reply::Many(replies) => Few::from_vec(replies),
+            reply => Few::from([reply]),
+        };
+        self.node.count_lookups(&replies);
+        transaction::read_reply(&self.context, replies.into_iter(), time_ms, builder)
+    }
+
+    /// Submits the writes of a run.
+    async fn write(&mut self, run: &mut CommandRun) -> Completed<WriteOk> {
+        // An asynchronous acknowledgement carries no version, so it is used only if the replies are just
+        // `OK`, and if the client neither tracks keys nor uses `WAIT`.
+        let only_replies_ok = !run.needs_replies;
+        let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
+        let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
+        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
+        let is_ordered = self.session.listener_kind == ListenerKind::Standalone
+            || run.writes.iter().any(Command::may_return_data);
+        // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume
+        // halfway.
+        let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
+        let written = self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await;
+        for ok in written.results.iter().flatten() {
+            self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
+            // After `WAIT` has returned 0, the client must repeat its write, and not only the `WAIT`.
+            if self.session.uses_wait && only_replies_ok && !matches!(ok.reply, Reply::Rejected(_)) {
+                self.session.has_async_write = false;
+            }
+            self.session.written_groups.insert(ok.group);
+        }
+        // Writes to several groups may share a transaction, whose results name only one of them. A write that
+        // has failed may have been applied.
+        if run.spans_slots() || written.results.iter().any(Result::is_err) {
+            self.session.written_groups = GroupFilter::ALL;
+        }
+        if let Some(tracking) = &mut self.session.tracking {
+            let results = run.writes.iter().zip(&written.results);
+            tracking.record_versions(
+                results.filter_map(|(write, result)| Some((write.key(), &result.as_ref().ok()?.reply))),
+            );
+        }
+        written
+    }
+}
+
+/// Returns whether the keys of one command were read from several states. That happens even in one group, if
+/// the values exceed one response or a slot migrates.
+fn may_be_torn(results: &[Result<ReadOk>]) -> bool {
+    let mut states = results.iter().flatten().map(|found| (found.group, found.revision, found.time_ms));
+    states.next().is_some_and(|first| states.any(|state| state != first))
+}
+
+fn next_result(written: &mut impl Iterator<Item = Result<WriteOk>>) -> Result<WriteOk> {
+    let missing = || Err(Error::unknown(ErrorKind::Internal, "internal error: the write returned no result"));
+    written.next().unwrap_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests;

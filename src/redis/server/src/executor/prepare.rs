@@ -1,0 +1,355 @@
+//! Validates a command, and adds it to the run or queues it for `EXEC`.
+
+use bytes::Bytes;
+use quorate_auth::Denied;
+use quorate_base::key::NamespaceId;
+use quorate_commands::errors;
+use quorate_commands::plan::{Context, Plan, WaitPlan};
+use quorate_commands::planners::args::small_integer;
+use quorate_commands::planners::spec::{DataCommand, Property};
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::parse::Frame;
+use quorate_common::error::Result;
+use quorate_state::command::Command;
+use quorate_state::map::ValuePart;
+
+use super::Executor;
+use super::run::{CommandRun, Step};
+use crate::classify::{Route, classify, is_slow_to_plan};
+use crate::command_table::{CommandEntry, CommandKind};
+use crate::limits::{
+    ATOMIC_DELETE_BYTES_MAX, ATOMIC_DELETE_KEYS_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX,
+};
+use crate::reply::{unknown_command, unknown_subcommand};
+use crate::server::ServerCommand;
+use crate::session::{ListenerKind, WriteScope};
+use crate::{acl, databases, pipeline_needs, redirect, server, transaction, waiting};
+
+/// What follows from offering a command to a run.
+pub(super) enum Next {
+    /// The command has joined the run, and so may the next one.
+    Continue,
+    /// The run ends, with or without the command.
+    End,
+    /// The command cannot join any run.
+    Alone(Alone),
+}
+
+/// A command that is executed alone.
+pub(super) enum Alone {
+    Server(ServerCommand),
+    Overlay(&'static DataCommand),
+    Planned(&'static DataCommand, Route, Box<Plan>),
+}
+
+impl Executor<'_> {
+    /// Lets this node's cluster metadata catch up if a command names a database that the node does not know
+    /// yet. A key that looks like such a number only costs a read of the metadata.
+    pub(super) async fn catch_up_to_databases(&mut self, frame: &Frame) {
+        if self.session.listener_kind == ListenerKind::Cluster || self.caller.is_err() {
+            return;
+        }
+        let mut numbers = frame[1..]
+            .iter()
+            .filter_map(|argument| NamespaceId::try_from(small_integer(argument).ok()?).ok());
+        if let Some(database) = numbers.rfind(|number| *number >= self.context.databases) {
+            self.node.namespaces().catch_up_to_database(database, self.deadline).await;
+            self.context.databases = self.node.namespaces().databases();
+        }
+    }
+
+    /// Checks and plans a command, and adds it to the run if it can join. Changes nothing else but the open
+    /// transaction.
+    pub(super) fn add_to_run(
+        &mut self,
+        run: &mut CommandRun,
+        entry: Option<&'static CommandEntry>,
+        frame: &Frame,
+    ) -> Next {
+        let admitted = self.admit(entry, frame);
+        let is_admitted = admitted.is_ok();
+        let reply = match admitted.and_then(|entry| self.add_admitted(run, entry, frame)) {
+            Ok(next) => return next,
+            Err(reply) => reply,
+        };
+        // A blocked command that is rejected at a later attempt has its reply, and must not wait again.
+        self.session.blocked = None;
+        if matches!(self.caller, Err(Denied::Unconfirmed | Denied::Throttled { .. })) {
+            self.session.on_transient_rejection(entry);
+        }
+        let is_exec =
+            entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)));
+        let step = if is_exec && frame.len() > 1 {
+            Step::Rejected(transaction::abort(self.session))
+        } else if is_admitted && self.session.queue.is_none() {
+            Step::Ready(reply)
+        } else {
+            self.session.mark_transaction_aborted();
+            Step::Rejected(reply)
+        };
+        run.push_step(entry.map(|entry| entry.row), step);
+        Next::Continue
+    }
+
+    /// Checks arity, connection state, permissions and routing, without parsing the arguments.
+    #[inline(always)]
+    pub(super) fn admit(
+        &self,
+        entry: Option<&'static CommandEntry>,
+        frame: &Frame,
+    ) -> Result<&'static CommandEntry, Value> {
+        let entry = entry.ok_or_else(|| unknown_command(frame))?;
+        let called = match entry.spec.resolve(&frame[1..]) {
+            Some(called) => called,
+            // Outside a transaction, a server command reports an unknown subcommand itself and may explain
+            // why it is unsupported.
+            None if self.session.queue.is_none() && matches!(entry.kind, CommandKind::Server(_)) => {
+                entry.spec
+            }
+            None => return Err(unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
+        };
+        if !called.accepts_arity(frame.len()) {
+            let name = called.name;
+            return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
+        }
+        if frame.len() > RESP_SERVER_ARGUMENTS_MAX
+            && matches!(entry.kind, CommandKind::Server(_))
+            && !entry.spec.call_has(&frame[1..], Property::UnlimitedArgs)
+        {
+            return Err(Value::err(format_args!("too many arguments for '{}' command", entry.spec.name)));
+        }
+        if self.session.is_resp2_subscriber() && !entry.spec.has(Property::SubscriberMode) {
+            return Err(Value::err(format_args!(
+                "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+                entry.spec.name
+            )));
+        }
+        let context = self.queue_context();
+        self.guard().check_command(entry, &context, frame)?;
+        databases::check_selected(self.node, entry.kind, context.namespace)?;
+        // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after
+        // it are checked for its database.
+        if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
+            && let Ok(database) = databases::parse_select(&context, &frame[1..])
+        {
+            databases::check_exists(self.node, database)?;
+        }
+        if self.session.listener_kind == ListenerKind::Cluster {
+            redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
+        }
+        Ok(entry)
+    }
+
+    #[inline(always)]
+    fn guard(&self) -> acl::Guard<'_> {
+        let client = Some(&*self.session.client);
+        let is_in_transaction = self.session.queue.is_some();
+        acl::Guard {
+            authenticator: self.node.authenticator(),
+            caller: &self.caller,
+            client,
+            is_in_transaction,
+        }
+    }
+
+    fn add_admitted(
+        &mut self,
+        run: &mut CommandRun,
+        entry: &'static CommandEntry,
+        frame: &Frame,
+    ) -> Result<Next, Value> {
+        self.session.write_scope.include(write_scope(entry));
+        if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) {
+            self.queue(entry, frame)?;
+            run.push_step(Some(entry.row), Step::Queued);
+            return Ok(Next::Continue);
+        }
+        if self.session.batch_refusal.is_some() {
+            self.check_in_refused_batch(run, entry, frame)?;
+        }
+        match entry.kind {
+            CommandKind::Data(command) => self.add_data(run, entry.row, command, &frame[1..]),
+            // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
+            CommandKind::Server(ServerCommand::Multi)
+                if run.may_mix && self.session.queue.is_none() && self.session.watched.is_empty() =>
+            {
+                if !run.reserve_earlier_reads(self.node) {
+                    return Ok(Next::End);
+                }
+                self.session.begin_transaction();
+                run.multi_at = Some(run.steps.len());
+                run.push_step(Some(entry.row), Step::Ready(Value::OK));
+                Ok(Next::Continue)
+            }
+            CommandKind::Server(server) => Ok(Next::Alone(Alone::Server(server))),
+        }
+    }
+
+    /// Fails a command that uses data. Commands such as `SELECT` and `MULTI` are executed, so that the
+    /// connection has the state that its client expects.
+    #[cold]
+    fn check_in_refused_batch(
+        &mut self,
+        run: &mut CommandRun,
+        entry: &CommandEntry,
+        frame: &Frame,
+    ) -> Result<(), Value> {
+        let is_commit = matches!(entry.kind, CommandKind::Server(ServerCommand::Exec))
+            && self.session.queue.as_ref().is_some_and(|queue| !queue.is_aborted);
+        if is_commit {
+            self.session.end_transaction();
+            run.multi_at = None;
+        }
+        match &self.session.batch_refusal {
+            Some(refusal) if is_commit || pipeline_needs::uses_data(entry, frame) => {
+                Err(Value::clone(refusal))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Queues a command for `EXEC`, unless it is not allowed. As in Redis, other errors are reported by
+    /// `EXEC`.
+    fn queue(&mut self, entry: &CommandEntry, frame: &Frame) -> Result<(), Value> {
+        let context = self.queue_context();
+        let arguments = &frame[1..];
+        let Some(queue) = &mut self.session.queue else { return Ok(()) };
+        let authenticator = self.node.authenticator();
+        let client = Some(&*self.session.client);
+        let guard = acl::Guard { authenticator, caller: &self.caller, client, is_in_transaction: true };
+        // It would read invalidated values, and its writes would be invalidated.
+        if queue.has_invalidation
+            && matches!(entry.kind, CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_)))
+        {
+            return Err(Value::err(
+                "CACHE.INVALIDATE takes effect after the commit; queue it after all other commands",
+            ));
+        }
+        if let Some(error) = server::transaction_rejection(entry.spec, arguments) {
+            return Err(error);
+        }
+        match entry.kind {
+            CommandKind::Server(ServerCommand::CacheInvalidate) => queue.has_invalidation = true,
+            CommandKind::Server(ServerCommand::Select) => {
+                queue.namespace = databases::parse_select(&context, arguments).ok().or(queue.namespace);
+            }
+            // Otherwise the worker thread checks the permission when it plans the command.
+            CommandKind::Data(command) if !is_slow_to_plan(entry.spec, arguments) => {
+                if let Ok(plan) = command.plan(&context, arguments) {
+                    guard.check_plan(entry.spec, arguments, &context, &plan)?;
+                    if let Plan::Wait(_) = plan {
+                        return Err(errors::not_in_transaction());
+                    }
+                }
+            }
+            _ => {}
+        }
+        queue.push(frame)?;
+        self.session.publish_queue_len();
+        Ok(())
+    }
+
+    /// Returns the context of the next command, which a queued `SELECT` may have changed.
+    fn queue_context(&self) -> Context {
+        let selected = self.session.queue.as_ref().and_then(|queue| queue.namespace);
+        Context { namespace: selected.unwrap_or(self.context.namespace), ..self.context }
+    }
+
+    fn add_data(
+        &mut self,
+        run: &mut CommandRun,
+        row: usize,
+        command: &'static DataCommand,
+        arguments: &[Bytes],
+    ) -> Result<Next, Value> {
+        let node = self.node;
+        let spec = &command.spec;
+        let row = Some(row);
+        if is_slow_to_plan(spec, arguments) {
+            return Ok(Next::Alone(Alone::Overlay(command)));
+        }
+        // A plan is large, so it stays where the planner has put it.
+        let mut planned = command.plan(&self.context, arguments);
+        let mut route = Route::Shared;
+        if let Ok(plan) = &planned {
+            databases::check_plan(node, &self.context, plan)?;
+            self.guard().check_plan(spec, arguments, &self.context, plan)?;
+            route = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
+        }
+        match planned {
+            Err(error) => return Err(error),
+            Ok(_) if route == Route::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),
+            Ok(Plan::Immediate(value)) => run.push_step(row, Step::Ready(value)),
+            Ok(Plan::Read { ref reads, .. })
+                if route == Route::Shared
+                    && !run.writes.is_empty()
+                    && !run.reserve_logged_reads(node, reads) =>
+            {
+                return Ok(Next::End);
+            }
+            // Outside the log, keys in several groups need a snapshot of their own.
+            Ok(Plan::Read { ref mut reads, builder })
+                if route == Route::Shared
+                    && (reads.len() == 1
+                        || !run.writes.is_empty()
+                        || self.has_bypassed()
+                        || !node.spans_groups(reads.iter().map(|(key, _)| key))) =>
+            {
+                run.is_read_only |= !run.is_next_loggable;
+                run.push_read(row, reads, self.session.read_consistency(), builder);
+            }
+            // A miss ends the run, so no write may follow this read.
+            Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {
+                run.is_read_only = true;
+                let read = self.read(fill.key.clone(), ValuePart::Full);
+                run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
+                // The reads after a miss would be repeated, and count twice towards the rate limit.
+                let is_missing = run.capacity > 1 && node.estimate_read_bytes(&read.key, &read.part) == 0;
+                run.reads.push(read);
+                return Ok(if is_missing { Next::End } else { Next::Continue });
+            }
+            Ok(Plan::Write { commands, builder }) if matches!(route, Route::Shared | Route::Conditional) => {
+                if run.is_read_only || !run.reserve_earlier_reads(node) {
+                    return Ok(Next::End);
+                }
+                if commands.len() == 1 {
+                    run.needs_replies |= !spec.has(Property::AsyncAck);
+                    run.push_write(row, Step::Write(1, builder), commands);
+                } else if run.may_mix && commands.len() <= RESP_RUN_TXN_COMMANDS_MAX {
+                    run.push_atomic_write(row, commands, builder);
+                } else {
+                    if !run.steps.is_empty() {
+                        return Ok(Next::End);
+                    }
+                    if fits_one_transaction(&commands) {
+                        run.push_atomic_write(row, commands, builder);
+                    } else {
+                        run.needs_replies = true;
+                        run.push_write(row, Step::Write(commands.len(), builder), commands);
+                    }
+                    return Ok(Next::End);
+                }
+            }
+            Ok(plan) => return Ok(Next::Alone(Alone::Planned(command, route, Box::new(plan)))),
+        }
+        Ok(Next::Continue)
+    }
+}
+
+/// Returns whether the store commands of a `DEL` are few and small enough to be applied atomically.
+fn fits_one_transaction(deletes: &[Command]) -> bool {
+    let bytes: usize = deletes.iter().filter_map(Command::key).map(|key| key.user_key().len()).sum();
+    deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
+}
+
+/// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be
+/// searched.
+fn write_scope(entry: &CommandEntry) -> WriteScope {
+    match entry.kind {
+        CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,
+        CommandKind::Data(_) => WriteScope::Selected,
+        CommandKind::Server(ServerCommand::Eval(_)) => WriteScope::Any,
+        CommandKind::Server(_) if entry.spec.has(Property::WritesAnyKey) => WriteScope::Selected,
+        CommandKind::Server(_) => WriteScope::None,
+    }
+}

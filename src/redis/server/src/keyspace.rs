@@ -1,0 +1,202 @@
+//! Executes the keyspace commands `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`, and
+//! reports the statistics of `OBJECT` and `MEMORY STATS`.
+//!
+//! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
+//! node leads, because Redis Cluster clients query every node.
+
+use quorate_base::key::Key;
+use quorate_base::limits::SCAN_KEYS_MAX;
+use quorate_cluster::ClusterNode;
+use quorate_commands::plan::{AccessStatistic, Context, KeyspaceOp, ScanPlan};
+use quorate_commands::planners::glob::Glob;
+use quorate_commands::planners::keys::type_of;
+use quorate_commands::planners::keyspace::{matching, random_key_reply, scan_reply};
+use quorate_commands::protocol::Value;
+use quorate_common::config::Consistency;
+use quorate_common::error::Result;
+use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
+use quorate_state::map::ValuePart;
+use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
+use tokio::time::Instant;
+
+use crate::limits::RESP_KEYS_BYTES_MAX;
+use crate::session::{ListenerKind, Session};
+
+pub(crate) async fn run(
+    node: &ClusterNode,
+    context: &Context,
+    session: &Session,
+    keyspace: KeyspaceOp,
+) -> Value {
+    let scope = scope(session.listener_kind);
+    let namespace = context.namespace;
+    let consistency = session.consistency;
+    let scan = Scan { namespace, scope, cursor: 0, limit: SCAN_KEYS_MAX, values: false, consistency };
+    let deadline = Instant::now() + node.request_timeout();
+    let reply = match keyspace {
+        KeyspaceOp::Scan(plan) => page(node, scan, plan, deadline).await,
+        KeyspaceOp::Keys(pattern) => keys(node, scan, &pattern).await,
+        KeyspaceOp::Size => {
+            let usage = node.count(scope, deadline).await;
+            usage.map(|usage| Value::count(usage.get(&namespace).map_or(0, |usage| usage.keys)))
+        }
+        KeyspaceOp::Random => {
+            node.random_key(namespace, scope, deadline).await.map(|key| random_key_reply(key.as_ref()))
+        }
+        KeyspaceOp::Accesses(key, statistic) => stored_key_statistic(node, &key, statistic, deadline).await,
+        KeyspaceOp::MemoryStats => Ok(memory_stats(node)),
+        KeyspaceOp::Flush => node.flush(Some(namespace), scope, deadline).await.map(|()| Value::OK),
+        KeyspaceOp::FlushAll => node.flush(None, scope, deadline).await.map(|()| Value::OK),
+    };
+    reply.unwrap_or_else(Value::from)
+}
+
+/// Returns the reply to `MEMORY STATS`. The numbers are those of `INFO memory`.
+pub(crate) fn memory_stats(node: &ClusterNode) -> Value {
+    let storage = node.storage();
+    let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, .. } = storage.memory_usage();
+    let keys = storage.stored_keys();
+    let ratio = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+    let mut fields = vec![
+        ("peak.allocated", Value::count(peak_bytes)),
+        ("total.allocated", Value::count(used_bytes)),
+        ("replication.backlog", Value::count(storage.log_memory_bytes())),
+        ("clients.normal", Value::count(node.client_memory().used())),
+        ("overhead.total", Value::count(used_bytes - map_bytes)),
+        ("keys.count", Value::count(keys)),
+        ("keys.bytes-per-key", Value::count(used_bytes.checked_div(keys).unwrap_or(0))),
+        ("dataset.bytes", Value::count(map_bytes)),
+        ("dataset.percentage", Value::Double(100.0 * ratio(map_bytes, used_bytes))),
+        ("peak.percentage", Value::Double(100.0 * ratio(used_bytes, peak_bytes))),
+    ];
+    if let Some(resident) = resident_bytes {
+        fields.push(("fragmentation", Value::Double(ratio(resident, used_bytes))));
+        fields.push(("fragmentation.bytes", Value::Int(resident.cast_signed() - used_bytes.cast_signed())));
+    }
+    Value::Map(fields.into_iter().map(|(name, value)| (Value::text(name), value)).collect())
+}
+
+pub(crate) fn scope(listener_kind: ListenerKind) -> Scope {
+    match listener_kind {
+        ListenerKind::Standalone => Scope::All,
+        ListenerKind::Cluster => Scope::LedHere,
+    }
+}
+
+/// Returns the reply to `OBJECT FREQ` or `OBJECT IDLETIME`.
+pub(crate) async fn stored_key_statistic(
+    node: &ClusterNode,
+    key: &Key,
+    statistic: AccessStatistic,
+    deadline: Instant,
+) -> Result<Value> {
+    let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
+    match node.read_many(vec![read], deadline).await.pop().transpose()? {
+        Some(ReadOk { entry: Some(entry), time_ms, .. }) => {
+            key_statistic(node, key, statistic, time_ms.saturating_sub(entry.modified_ms)).await
+        }
+        _ => Ok(Value::Null),
+    }
+}
+
+/// Returns a statistic of an existing key, whose value was last written `unchanged_ms` ago.
+pub(crate) async fn key_statistic(
+    node: &ClusterNode,
+    key: &Key,
+    statistic: AccessStatistic,
+    unchanged_ms: u64,
+) -> Result<Value> {
+    let accesses = node.key_reports().accesses(key).await?;
+    let number = match statistic {
+        AccessStatistic::Frequency => accesses.map_or(0, |accesses| accesses.total()),
+        AccessStatistic::IdleTime => {
+            accesses.map_or(u64::MAX, |accesses| u64::from(accesses.idle_s)).min(unchanged_ms / 1000)
+        }
+    };
+    Ok(Value::count(number))
+}
+
+async fn page(node: &ClusterNode, scan: Scan, plan: ScanPlan, deadline: Instant) -> Result<Value> {
+    let consistency = scan.consistency;
+    let page = node.scan(Scan { cursor: plan.cursor, limit: plan.limit, ..scan }, deadline).await?;
+    let mut keys: Vec<Key> = page.found.into_iter().map(|(key, _)| key).collect();
+    if let Some(kind) = plan.kind {
+        keys = filter_by_type(node, keys, &kind, consistency, deadline).await?;
+    }
+    Ok(scan_reply(plan.pattern.as_ref(), keys, page.next))
+}
+
+pub(crate) async fn filter_by_type(
+    node: &ClusterNode,
+    keys: Vec<Key>,
+    kind: &str,
+    consistency: Consistency,
+    deadline: Instant,
+) -> Result<Vec<Key>> {
+    let head = |key: &Key| Read::new(key.clone(), consistency, ValuePart::Metadata);
+    let found = node.read_many(keys.iter().map(head).collect(), deadline).await;
+    let found = found.into_iter().collect::<Result<Vec<_>>>()?;
+    let has_type = |found: &ReadOk| type_of(found.entry.as_ref()) == kind;
+    Ok(keys.into_iter().zip(&found).filter(|(_, found)| has_type(found)).map(|(key, _)| key).collect())
+}
+
+/// Returns every matching key. Scans page by page, and fails if the keys do not fit in one reply.
+async fn keys(node: &ClusterNode, mut scan: Scan, pattern: &Glob) -> Result<Value> {
+    let deadline = Instant::now() + REQUEST_TIMEOUT_MAX;
+    let mut matched = Matched::default();
+    loop {
+        let page = node.scan(scan.clone(), deadline).await?;
+        scan.cursor = page.next;
+        if !matched.add(pattern, page.found.into_iter().map(|(key, _)| key)) || scan.cursor == 0 {
+            return Ok(matched.into_reply());
+        }
+    }
+}
+
+/// The keys that have matched a `KEYS` pattern so far.
+#[derive(Debug, Default)]
+pub(crate) struct Matched {
+    keys: Vec<Value>,
+    bytes: usize,
+}
+
+impl Matched {
+    /// Adds the matching keys. Returns whether the total still fits in one reply.
+    pub(crate) fn add(&mut self, pattern: &Glob, keys: impl IntoIterator<Item = Key>) -> bool {
+        let bytes = &mut self.bytes;
+        self.keys.extend(matching(Some(pattern), keys).inspect(|key| *bytes += key.bytes()));
+        self.bytes <= RESP_KEYS_BYTES_MAX
+    }
+
+    pub(crate) fn into_reply(self) -> Value {
+        if self.bytes > RESP_KEYS_BYTES_MAX {
+            return Value::err(format_args!(
+                "too many matching keys for one reply of {RESP_KEYS_BYTES_MAX} bytes; use SCAN"
+            ));
+        }
+        Value::Array(self.keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::key::DEFAULT_NAMESPACE;
+
+    use super::*;
+
+    /// Returns more keys than fit in one reply.
+    fn keys() -> impl Iterator<Item = Key> {
+        let key = |number| Key::new(DEFAULT_NAMESPACE, format!("{number:05}{:995}", "").as_bytes()).unwrap();
+        (0..RESP_KEYS_BYTES_MAX as u64 / 1000).map(key)
+    }
+
+    #[test]
+    #[ignore = "long: many keys or requests"]
+    fn only_matching_keys_count_towards_reply_limit() {
+        let mut few = Matched::default();
+        assert!(few.add(&Glob::new(b"0077*"), keys()));
+        assert_eq!(few.keys.len(), 10);
+        let mut all = Matched::default();
+        assert!(!all.add(&Glob::new(b"*"), keys()));
+    }
+}

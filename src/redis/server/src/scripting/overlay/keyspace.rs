@@ -1,0 +1,191 @@
+//! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL` in scripts and transactions.
+//!
+//! The overlay decides whether the keys that it holds exist. All other keys are listed by a linearizable scan
+//! that the commit does not validate, so a listing is not isolated from other clients. A flush deletes the
+//! listed keys one by one, which lets it commit and roll back like any other write.
+
+use std::collections::BTreeSet;
+
+use quorate_base::key::{Key, NamespaceId};
+use quorate_base::limits::SCAN_KEYS_MAX;
+use quorate_commands::plan::{AccessStatistic, KeyspaceOp, ScanPlan};
+use quorate_commands::planners::glob::Glob;
+use quorate_commands::planners::keys::type_of;
+use quorate_commands::planners::keyspace::{random_key_reply, scan_reply};
+use quorate_commands::protocol::Value;
+use quorate_common::config::Consistency;
+use quorate_common::error::{ErrorKind, Result};
+use quorate_node::{Scan, Scope};
+use quorate_state::command::{Command, Condition, Delete};
+use quorate_state::map::{Position, ValuePart};
+use quorate_util::random;
+
+use super::Overlay;
+use crate::keyspace::{self, Matched, filter_by_type};
+use crate::limits::{SCRIPT_DATA_BYTES_MAX, SCRIPT_FLUSH_READ_KEYS, SCRIPT_KEYS_MAX};
+
+impl Overlay {
+    pub(super) fn run_keyspace(&mut self, operation: KeyspaceOp) -> Result<Value, Value> {
+        if let Some(failed) = &self.failed {
+            return Err(failed.clone());
+        }
+        match operation {
+            KeyspaceOp::Scan(plan) => self.scan_page(&plan),
+            KeyspaceOp::Keys(pattern) => self.matching_keys(&pattern),
+            KeyspaceOp::Size => self.count_keys(),
+            KeyspaceOp::Random => self.random_key(),
+            KeyspaceOp::Accesses(key, statistic) => self.key_statistic(&key, statistic),
+            KeyspaceOp::MemoryStats => Ok(keyspace::memory_stats(&self.node)),
+            KeyspaceOp::Flush => self.flush(BTreeSet::from([self.context.namespace])),
+            KeyspaceOp::FlushAll => {
+                let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
+                let mut namespaces: BTreeSet<_> = self.or_fail(counts)?.into_keys().collect();
+                namespaces.extend(self.scratch.presence().map(|own| own.key.namespace()));
+                self.flush(namespaces)
+            }
+        }
+    }
+
+    /// Does not load the key, because that would be an access.
+    fn key_statistic(&mut self, key: &Key, statistic: AccessStatistic) -> Result<Value, Value> {
+        self.check_time().map_err(Value::err)?;
+        let reply = if self.scratch.has(key) {
+            let Some(entry) = self.scratch.entry(key, &ValuePart::Metadata) else { return Ok(Value::Null) };
+            let unchanged_ms = self.scratch.time_ms().saturating_sub(entry.modified_ms);
+            self.runtime.block_on(keyspace::key_statistic(&self.node, key, statistic, unchanged_ms))
+        } else {
+            self.runtime.block_on(keyspace::stored_key_statistic(&self.node, key, statistic, self.deadline))
+        };
+        self.or_fail(reply)
+    }
+
+    fn scope(&self) -> Scope {
+        keyspace::scope(self.actor.origin.listener_kind)
+    }
+
+    /// Fails the attempt if a read failed for any reason but its arguments.
+    fn or_fail<T>(&mut self, result: Result<T>) -> Result<T, Value> {
+        result.map_err(|error| match error.kind {
+            ErrorKind::BadRequest => Value::from(error),
+            _ => self.fail(Value::from(error)),
+        })
+    }
+
+    /// Returns the keys of a namespace that exist in the overlay.
+    fn own_keys(&self, namespace: NamespaceId) -> Vec<Key> {
+        let found = self.scratch.presence().filter(|own| own.exists && own.key.namespace() == namespace);
+        found.map(|own| own.key.clone()).collect()
+    }
+
+    /// Returns a page of the stored keys that the overlay does not hold, and the next cursor.
+    fn other_keys(
+        &mut self,
+        namespace: NamespaceId,
+        prefix: &[u8],
+        cursor: u64,
+        limit: usize,
+    ) -> Result<(Vec<Key>, u64), Value> {
+        self.check_time().map_err(Value::err)?;
+        let consistency = Consistency::Linearizable;
+        let scan = Scan { namespace, scope: self.scope(), cursor, limit, values: false, consistency };
+        let page = self.runtime.block_on(self.node.scan_prefix(scan, prefix, self.deadline));
+        let page = self.or_fail(page)?;
+        let keys = page.found.into_iter().map(|(key, _)| key).filter(|key| !self.scratch.has(key));
+        Ok((keys.collect(), page.next))
+    }
+
+    /// Passes the keys of a namespace to `visit` in pages, until it returns `false`. Returns whether it never
+    /// did. Keys without the `prefix` may be left out.
+    fn visit_keys(
+        &mut self,
+        namespace: NamespaceId,
+        prefix: &[u8],
+        mut visit: impl FnMut(Vec<Key>) -> bool,
+    ) -> Result<bool, Value> {
+        if !visit(self.own_keys(namespace)) {
+            return Ok(false);
+        }
+        let mut cursor = 0;
+        loop {
+            let (keys, next) = self.other_keys(namespace, prefix, cursor, SCAN_KEYS_MAX)?;
+            let continues = visit(keys);
+            if !continues || next == 0 {
+                return Ok(continues);
+            }
+            cursor = next;
+        }
+    }
+
+    fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
+        let namespace = self.context.namespace;
+        let (mut keys, next) = self.other_keys(namespace, &[], plan.cursor, plan.limit)?;
+        let page = plan.cursor..if next == 0 { u64::MAX } else { next };
+        let mut own = self.own_keys(namespace);
+        own.retain(|key| page.contains(&Position::of(key).to_number()));
+        if let Some(kind) = plan.kind.as_deref() {
+            own.retain(|key| type_of(self.scratch.entry(key, &ValuePart::Metadata).as_ref()) == kind);
+            let filtered = filter_by_type(&self.node, keys, kind, Consistency::Linearizable, self.deadline);
+            let filtered = self.runtime.block_on(filtered);
+            keys = self.or_fail(filtered)?;
+        }
+        Ok(scan_reply(plan.pattern.as_ref(), keys.into_iter().chain(own), next))
+    }
+
+    fn matching_keys(&mut self, pattern: &Glob) -> Result<Value, Value> {
+        let mut matched = Matched::default();
+        self.visit_keys(self.context.namespace, &pattern.literal_prefix(), |keys| {
+            matched.add(pattern, keys)
+        })?;
+        Ok(matched.into_reply())
+    }
+
+    fn count_keys(&mut self) -> Result<Value, Value> {
+        let namespace = self.context.namespace;
+        let counts = self.runtime.block_on(self.node.count(self.scope(), self.deadline));
+        let stored = self.or_fail(counts)?.get(&namespace).map_or(0, |count| count.keys) as i64;
+        let own = self.scratch.presence().filter(|own| own.key.namespace() == namespace);
+        let added: i64 = own.map(|own| i64::from(own.exists) - i64::from(own.existed)).sum();
+        Ok(Value::Int((stored + added).max(0)))
+    }
+
+    fn random_key(&mut self) -> Result<Value, Value> {
+        let namespace = self.context.namespace;
+        let stored = self.runtime.block_on(self.node.random_key(namespace, self.scope(), self.deadline));
+        let mut found = self.or_fail(stored)?.filter(|key| !self.scratch.has(key));
+        if found.is_none() {
+            self.visit_keys(namespace, &[], |keys| {
+                found = keys.get(random::bits64() as usize % keys.len().max(1)).cloned();
+                found.is_none()
+            })?;
+        }
+        Ok(random_key_reply(found.as_ref()))
+    }
+
+    fn flush(&mut self, namespaces: BTreeSet<NamespaceId>) -> Result<Value, Value> {
+        let too_large = Value::err(format_args!(
+            "a script or transaction can flush at most {SCRIPT_KEYS_MAX} keys and {SCRIPT_DATA_BYTES_MAX} bytes, \
+             including the other keys that it accesses; send FLUSHDB or FLUSHALL on its own. Nothing was changed"
+        ));
+        let mut keys = Vec::new();
+        for namespace in namespaces {
+            let fits = self.visit_keys(namespace, &[], |page| {
+                keys.extend(page);
+                keys.len() <= SCRIPT_KEYS_MAX
+            })?;
+            if !fits {
+                return Err(self.fail(too_large));
+            }
+        }
+        // A flush names no keys, so it is not confined to the slot of a Redis Cluster client.
+        let runtime = self.runtime.clone();
+        let loaded = keys.chunks(SCRIPT_FLUSH_READ_KEYS).try_for_each(|keys| -> Result<(), Value> {
+            self.check_time().map_err(Value::err)?;
+            runtime.block_on(self.load_with(keys.to_vec(), Some(&too_large)))
+        });
+        loaded.map_err(|error| self.fail(error))?;
+        for key in keys {
+            self.apply(&Command::Delete(Delete { key, condition: Condition::None }), 0)?;
+        }
+        Ok(Value::OK)
+    }
+}

@@ -1,0 +1,30 @@
+//! `CACHE.INVALIDATE`. Unlike the other `CACHE.*` commands it has no key, and is sent to every group.
+
+use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_commands::errors;
+use quorate_commands::planners::args::{is_keyword, syntax_error};
+use quorate_commands::protocol::Value;
+use quorate_state::command::{Invalidation, Tags};
+use tokio::time::Instant;
+
+use super::Call;
+
+/// `CACHE.INVALIDATE TAG tag …` or `CACHE.INVALIDATE PREFIX prefix`: invalidates all keys with one of the
+/// tags or with the prefix.
+pub(super) async fn invalidate(call: &mut Call<'_>) -> Value {
+    let namespace = call.context.namespace;
+    let all = match call.arguments {
+        [arg, tags @ ..] if is_keyword(arg, "tag") && !tags.is_empty() => match Tags::of(tags) {
+            Ok(_) => tags.iter().map(|tag| Invalidation::Tag(namespace, tag.clone())).collect(),
+            Err(error) => return Value::err(error),
+        },
+        [arg, prefix] if is_keyword(arg, "prefix") && prefix.len() <= KEY_BYTES_MAX => {
+            vec![Invalidation::Prefix(namespace, prefix.clone())]
+        }
+        _ => return syntax_error(),
+    };
+    match call.node.invalidate(all, Instant::now() + call.node.request_timeout()).await {
+        Ok(()) => Value::OK,
+        Err(error) => errors::to_reply(&error),
+    }
+}
