@@ -77,15 +77,29 @@ fn front_ends_do_not_use_raft_or_the_transport() {
     for word in ["quorate_group", "quorate_wal", "quorate_transport::peer"] {
         assert_unused(
             word,
-            &["src/http", "src/redis/commands", "src/redis/server", "src/cli", "src/cli-base", "src/import"],
+            &[
+                "src/http",
+                "src/redis/commands",
+                "src/redis/server",
+                "src/tools/cli",
+                "src/tools/cli-io",
+                "src/tools/backup-import",
+            ],
             &[],
         );
     }
     // `quorate repair` parses the addresses of log entries.
     assert_unused(
         "raft_store",
-        &["src/http", "src/redis/commands", "src/redis/server", "src/cli", "src/cli-base", "src/import"],
-        &["src/cli/src/repair"],
+        &[
+            "src/http",
+            "src/redis/commands",
+            "src/redis/server",
+            "src/tools/cli",
+            "src/tools/cli-io",
+            "src/tools/backup-import",
+        ],
+        &["src/tools/cli/src/repair"],
     );
 }
 

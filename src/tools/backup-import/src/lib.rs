@@ -1,0 +1,325 @@
+//! `quorate import`: copies keys from a Redis RDB dump, a running Redis, another cluster, or JSON lines.
+//!
+//! Files and backups are read twice: once to validate and once to write. From a running Redis, the import
+//! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
+//! and delete. `--cut-over` finishes such an import.
+//!
+//! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. [`first_start`]
+//! imports the files that a Redis has left in the data directory of a new node. `quorate mirror` uses
+//! [`redis_client`] and [`target_reader`] to copy keys in the other direction.
+
+#![forbid(unsafe_code)]
+
+pub mod backup;
+mod bulk_writer;
+mod cutover;
+pub mod first_start;
+mod functions;
+mod imported_keys;
+mod json;
+mod libraries;
+mod limits;
+mod live_redis;
+mod psync;
+mod rdb;
+pub mod redis_client;
+mod redis_reader;
+mod source;
+pub mod target_reader;
+mod validate;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::io::{IsTerminal, Read};
+use std::path::Path;
+
+use futures_util::future::LocalBoxFuture;
+use quorate_cli_io::command_context::ApiSession;
+use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
+use quorate_cli_io::output::Format;
+use quorate_cli_io::progress::{Progress, Unit};
+use quorate_cli_io::text_format::plural;
+use quorate_client::parse_endpoint;
+use quorate_cluster::backup_repository::BackupStorage;
+use quorate_util::outcome::Outcome;
+use quorate_util::redact::redact_url;
+use serde_json::json;
+use tempfile::NamedTempFile;
+use tokio::time::Instant;
+
+use self::bulk_writer::{KeySender, SentCounts};
+use self::cutover::CutOverReport;
+pub use self::imported_keys::IMPORTS;
+use self::imported_keys::key_id;
+use self::source::{DatabaseMapping, KeySource, SourceSurvey};
+use self::target_reader::ImportTarget;
+use self::validate::KeyChecker;
+
+/// The arguments of `quorate import`
+#[derive(clap::Args, Debug)]
+pub struct ImportArgs {
+    /// A Redis or Valkey dump (dump.rdb), redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], another cluster
+    /// (http://HOST:PORT), a file with one JSON object per key and line, or - for such lines on stdin
+    #[arg(value_name = "SOURCE")]
+    source: String,
+    /// Destination namespace for all keys [default: the namespace with the database's number, as for SELECT]
+    #[arg(short = 'n', long = "namespace", value_name = "NAME|DB")]
+    ns: Option<String>,
+    /// Overwrite existing keys and function libraries; by default they are kept
+    #[arg(long)]
+    replace: bool,
+    /// Validate the source and report what would be written, without changing anything
+    #[arg(long, conflicts_with_all = ["follow", "cut_over"])]
+    dry_run: bool,
+    /// Skip and report keys that cannot be imported, such as vector sets or values above --value-max;
+    /// otherwise they are an error
+    #[arg(long)]
+    skip_invalid: bool,
+    /// Rate limit in keys per second
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    rate: Option<u64>,
+    /// Import recently read keys first, if the source is another cluster that tracks this
+    #[arg(long)]
+    hot_first: bool,
+    /// Keep importing changes from the running Redis until interrupted
+    #[arg(long)]
+    follow: bool,
+    /// Cut over: make the running Redis refuse writes, import the last changes, and compare it with this
+    /// cluster
+    #[arg(long, conflicts_with = "follow")]
+    cut_over: bool,
+}
+
+/// The state that all kinds of import share.
+struct Importer<'a> {
+    args: &'a ImportArgs,
+    target: ImportTarget,
+    checker: KeyChecker,
+    sender: KeySender,
+    format: Format,
+}
+
+/// Runs `quorate import`.
+pub fn run(mut session: ApiSession, args: ImportArgs) -> LocalBoxFuture<'static, Result<(), Failure>> {
+    Box::pin(async move {
+        let started = Instant::now();
+        let target = ImportTarget { client: session.client.inner() };
+        let checker = KeyChecker::new(target.clone(), args.skip_invalid);
+        let sender = KeySender::new(&session, args.replace, args.rate);
+        let mut importer = Importer { args: &args, target, checker, sender, format: session.output.format };
+        let result = importer.import(&session).await;
+        let (cut_over, mut counts) = importer.sender.finish(result).await?;
+        counts.skipped = importer.checker.invalid_keys();
+        print_result(&mut session, counts, args.dry_run, cut_over, started)
+    })
+}
+
+pub(crate) fn print_result(
+    session: &mut ApiSession,
+    counts: SentCounts,
+    is_dry_run: bool,
+    cut_over: Option<CutOverReport>,
+    started: Instant,
+) -> Result<(), Failure> {
+    let mut result = json!(counts);
+    let SentCounts { written, existing, expired, skipped, locks, unselected, deleted } = counts;
+    let mut text = if is_dry_run {
+        result["dry_run"] = true.into();
+        format!("dry run: {} would be written", plural(written, "key"))
+    } else {
+        format!("{} written", plural(written, "key"))
+    };
+    if let Some(deleted) = deleted {
+        text += &format!(", {deleted} deleted");
+    }
+    for (count, label) in [
+        (existing, "already existed"),
+        (expired, "had expired"),
+        (skipped, "skipped as invalid"),
+        (locks.unwrap_or(0), "skipped as locks"),
+        (unselected.unwrap_or(0), "in other namespaces"),
+    ] {
+        if count > 0 {
+            text += &format!(", {count} {label}");
+        }
+    }
+    text += &format!(", in {:.1} s", started.elapsed().as_secs_f64());
+    if let Some(report) = cut_over {
+        text += &format!("\n{report}");
+        result["cut_over"] = json!(report);
+    }
+    Ok(session.output.result(&text, &result)?)
+}
+
+impl Importer<'_> {
+    async fn import(&mut self, session: &ApiSession) -> Result<Option<CutOverReport>, Failure> {
+        let args = self.args;
+        let scheme = args.source.split_once("://").map(|(scheme, _)| scheme);
+        if matches!(scheme, Some("redis" | "rediss")) {
+            return live_redis::run(session, self).await;
+        }
+        if args.follow || args.cut_over {
+            let detail = "--follow and --cut-over need a running Redis, redis://HOST";
+            return Err(Failure::usage("The import source is not a Redis server", detail));
+        }
+        if matches!(scheme, Some("http" | "https")) {
+            self.import_cluster(session).await?;
+        } else {
+            self.import_file().await?;
+        }
+        Ok(None)
+    }
+
+    /// Copies a point-in-time backup of another cluster.
+    async fn import_cluster(&mut self, session: &ApiSession) -> Result<(), Failure> {
+        let args = self.args;
+        // URL credentials are rejected anyway. Mask them first, so a comma cannot split a password.
+        let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
+        let endpoints = endpoints.map_err(|error| {
+            Failure::usage("Invalid HTTP address of the cluster to import from", error.to_string())
+        })?;
+        // Download the backup first, so that the source cluster does not wait for the import.
+        let directory = tempfile::tempdir()?;
+        let storage = BackupStorage::Dir(directory.path().to_owned());
+        let saved =
+            backup::take_backup(&session.client.inner_at(endpoints), &storage, None, self.format).await?;
+        let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
+        let source = |is_hot| KeySource::Backup {
+            storage: &storage,
+            name: &saved.name,
+            names: &names,
+            is_hot,
+            keys: saved.keys,
+        };
+        let survey = self.validate(&source(None)).await?;
+        if args.dry_run {
+            return Ok(());
+        }
+        backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
+        backup::raise_versions(session, &names).await?;
+        backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
+        let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
+        if args.hot_first {
+            self.write(&source(Some(true))).await?;
+            self.write(&source(Some(false))).await
+        } else {
+            self.write(&source(None)).await
+        }
+    }
+
+    async fn import_file(&mut self) -> Result<(), Failure> {
+        let args = self.args;
+        let mut spool = None;
+        let path = if args.source == "-" {
+            // The input is read twice, and a pipe can be read only once.
+            let file = spool.insert(NamedTempFile::new()?);
+            if io::stdin().is_terminal() {
+                // Progress would overwrite the line that the user is typing.
+                io::copy(&mut io::stdin().lock(), file)?;
+            } else {
+                self.spool(io::stdin().lock(), file)?;
+            }
+            file.path()
+        } else {
+            let file = File::open(&args.source).map_err(|error| {
+                let detail = format!("{}: {error}", redact_url(&args.source));
+                Failure::new(Exit::NotFound, "The source cannot be opened", detail)
+            })?;
+            if file.metadata()?.is_file() {
+                Path::new(&args.source)
+            } else {
+                let copy = spool.insert(NamedTempFile::new()?);
+                self.spool(file, copy)?;
+                copy.path()
+            }
+        };
+        let mut first = Vec::new();
+        File::open(path)?.take(1).read_to_end(&mut first)?;
+        let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
+        let source = match first.first() {
+            Some(b'R' | b'V') => KeySource::Dump { path, mapping: &mapping },
+            Some(b'Q') => {
+                return Err(Failure::usage(
+                    "Cannot import a Quorate backup file",
+                    "restore it from its directory or bucket",
+                )
+                .hint("quorate backup restore --help"));
+            }
+            Some(b'*') => {
+                return Err(Failure::usage("This file contains Redis commands", "send them with redis-cli")
+                    .hint(format!("redis-cli -p 7270 --pipe < {}", args.source)));
+            }
+            _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
+        };
+        let survey = self.validate(&source).await?;
+        if args.dry_run {
+            return Ok(());
+        }
+        self.create_namespace().await;
+        self.import_libraries(&survey.libraries, &BTreeSet::new()).await?;
+        let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
+        self.write(&source).await
+    }
+
+    /// Copies a pipe, whose length is unknown, to a file.
+    fn spool(&self, pipe: impl Read, file: &mut NamedTempFile) -> io::Result<()> {
+        let progress = Progress::start(self.format, "receiving", Unit::Bytes);
+        io::copy(&mut progress.counter.reader(pipe), file).map(drop)
+    }
+
+    /// Starts the phase that compares the keys of a namespace in this cluster with the source.
+    async fn start_comparison(&self, namespace: &str) -> Progress {
+        // The total is only displayed, so the import continues without it.
+        let namespaces = self.target.namespaces().await.unwrap_or_default();
+        let keys = namespaces.get(namespace).map_or(0, |view| view.keys);
+        Progress::start(self.format, "comparing", Unit::Keys).with_total(keys)
+    }
+
+    async fn create_namespace(&self) {
+        if let Some(namespace) = &self.args.ns {
+            // A token that may not create a namespace can still write to an existing one.
+            let _ = self.target.client.create_namespace(namespace).await;
+        }
+    }
+
+    /// Reads the whole source without writing. A dry run also counts the keys that would be written.
+    async fn validate(&mut self, source: &KeySource<'_>) -> Result<SourceSurvey, Failure> {
+        let survey = source.survey(&mut self.checker, self.args.dry_run, self.format).await?;
+        if !self.args.dry_run {
+            return Ok(survey);
+        }
+        let mut existing = 0;
+        if !self.args.replace {
+            for (namespace, ids) in &survey.ids {
+                let progress = self.start_comparison(namespace).await;
+                let mut scan = self.target.scan(namespace);
+                while let Some(keys) = scan.next_page().await? {
+                    progress.counter.add(keys.len() as u64);
+                    existing += keys.iter().filter(|key| ids.contains(&key_id(key))).count() as u64;
+                }
+            }
+        }
+        let written = survey.keys.saturating_sub(existing);
+        self.sender.count(SentCounts { written, existing, expired: survey.expired, ..SentCounts::default() });
+        Ok(survey)
+    }
+
+    async fn write(&mut self, source: &KeySource<'_>) -> Result<(), Failure> {
+        let Self { checker, sender, .. } = self;
+        source.each_valid(checker, async |namespace, key| sender.put(namespace, key).await).await?;
+        self.sender.flush().await.map(drop)
+    }
+}
+
+/// Returns the failure for keys that cannot be imported. `first` describes one of them.
+fn invalid_keys(count: u64, first: &str) -> Failure {
+    let title = if count == 1 {
+        "A key cannot be imported".to_owned()
+    } else {
+        format!("{count} keys cannot be imported")
+    };
+    Failure::error(title, first)
+        .outcome(Outcome::NotApplied)
+        .hint("add --skip-invalid to import all other keys")
+}

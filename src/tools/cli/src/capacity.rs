@@ -1,0 +1,179 @@
+//! `quorate plan`: capacity planning. Estimates the resources for a given data set and load, based on
+//! measurements.
+//!
+//! The sources of the estimates:
+//!
+//! - Bytes per key: the map's own memory accounting, and the resident memory of nodes with 3 million keys.
+//! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
+//! - CPU time: `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may
+//!   need less.
+
+use quorate_cli_io::error::Failure;
+use quorate_cli_io::output::{Format, Output};
+use quorate_cli_io::text_format::format_bytes;
+use quorate_common::config::resource_plan::{DiskPlan, MemoryPlan};
+use quorate_common::config::units;
+use serde::Serialize;
+
+/// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
+const ENTRY_EXTRA_BYTES: u64 = 30;
+const DEADLINE_BYTES: u64 = 16;
+/// The extra overhead of a value that is too large for a page, in bytes.
+const LARGE_EXTRA_BYTES: u64 = 64;
+const LARGE_BYTES: u64 = 512;
+/// Memory of a node without keys, bytes.
+const NODE_BYTES: u64 = 45 << 20;
+/// The maximum size of a node's in-memory log cache, in bytes. Below that, the cache is the entries' size
+/// divided by `LOG_MEMORY_DIVISOR`.
+const LOG_MEMORY_BYTES: u64 = 85 << 20;
+const LOG_MEMORY_DIVISOR: u64 = 8;
+/// Heap fragmentation: by how many percent a process's memory exceeds the sum of its entries.
+const FRAGMENTATION_PERCENT: u64 = 5;
+/// The memory limit should exceed the usage by the usage divided by this, as headroom for pages that are
+/// copied during a snapshot or a backup.
+const HEADROOM_DIVISOR: u64 = 4;
+/// Cluster-wide CPU time per write, in µs: a fixed cost, and a cost per replica.
+const WRITE_US: [u64; 2] = [30, 30];
+/// Cluster-wide CPU time per linearizable read, in µs.
+const READ_US: u64 = 54;
+/// The network overhead of a command beyond its key and value, in bytes.
+const MESSAGE_EXTRA_BYTES: u64 = 150;
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct PlanArgs {
+    /// The number of keys
+    #[arg(long, value_name = "N")]
+    keys: u64,
+    /// The mean size of a value, such as 500 or 2KiB
+    #[arg(long, value_name = "SIZE", value_parser = units::size)]
+    value_bytes: u64,
+    /// The mean size of a key
+    #[arg(long, value_name = "SIZE", value_parser = units::size, default_value = "30")]
+    key_bytes: u64,
+    /// Assume that keys have a TTL
+    #[arg(long)]
+    ttl: bool,
+    /// The replication factor
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
+    replication_factor: u64,
+    /// The number of nodes
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=64))]
+    nodes: u64,
+    /// Writes per second
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    writes: u64,
+    /// Reads per second
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    reads: u64,
+}
+
+/// The estimated resources. All fields except `groups` are per node.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+struct ClusterPlan {
+    keys: u64,
+    memory_bytes: u64,
+    memory_max_bytes: u64,
+    container_bytes: u64,
+    disk_bytes: u64,
+    network_bytes_per_second: u64,
+    cores: f64,
+    groups: u64,
+}
+
+/// Estimates a node's resident memory from the total size of its entries, as the map accounts for them.
+pub(crate) fn node_memory(entries_bytes: u64) -> u64 {
+    let log = (entries_bytes / LOG_MEMORY_DIVISOR).min(LOG_MEMORY_BYTES);
+    NODE_BYTES + log + entries_bytes + entries_bytes * FRAGMENTATION_PERCENT / 100
+}
+
+fn plan(args: &PlanArgs) -> ClusterPlan {
+    let nodes = args.nodes;
+    let replicas = args.replication_factor.min(args.nodes);
+    let payload = args.key_bytes + args.value_bytes;
+    let deadline = if args.ttl { DEADLINE_BYTES } else { 0 };
+    let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
+    let keys = (args.keys * replicas).div_ceil(nodes);
+    let entry_bytes = payload + ENTRY_EXTRA_BYTES + deadline + large;
+    let memory_bytes = node_memory(keys * entry_bytes);
+    let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
+    let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;
+    let memory_max_bytes = memory_bytes + memory_bytes / HEADROOM_DIVISOR;
+    ClusterPlan {
+        keys,
+        memory_bytes,
+        memory_max_bytes,
+        container_bytes: MemoryPlan::memory_needed(memory_max_bytes),
+        disk_bytes: DiskPlan::volume_needed(memory_max_bytes),
+        network_bytes_per_second: network_bytes / nodes,
+        cores: busy_us as f64 / 1e6 / nodes as f64,
+        groups: quorate_cluster::groups_for(nodes as usize, args.replication_factor as usize) as u64,
+    }
+}
+
+pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
+    let plan = plan(args);
+    if output.format == Format::Json {
+        return Ok(output.json(&serde_json::to_vec(&plan).map_err(std::io::Error::other)?)?);
+    }
+    let mut text = format!(
+        "{} nodes, each key on {} of them. Each node needs:\n\
+         memory   {} for {} keys; --memory-max {}MiB leaves headroom for snapshots and backups\n\
+         limit    {} for its container or machine\n\
+         disk     {}\n",
+        args.nodes,
+        args.replication_factor.min(args.nodes),
+        format_bytes(plan.memory_bytes),
+        plan.keys,
+        plan.memory_max_bytes >> 20,
+        format_bytes(plan.container_bytes),
+        format_bytes(plan.disk_bytes),
+    );
+    if args.writes + args.reads > 0 {
+        text += &format!(
+            "network  {}/s sent\ncores    {:.1} busy; a core more for snapshots, and as many again if a node fails\n",
+            format_bytes(plan.network_bytes_per_second),
+            plan.cores
+        );
+    }
+    text += &format!("Data groups with default settings: {}", plan.groups);
+    Ok(output.line(&text)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(keys: u64, value_bytes: u64) -> PlanArgs {
+        let key_bytes = 11;
+        let ttl = false;
+        let replication_factor = 3;
+        let nodes = 3;
+        let writes = 1_000;
+        let reads = 10_000;
+        PlanArgs { keys, value_bytes, key_bytes, ttl, replication_factor, nodes, writes, reads }
+    }
+
+    #[test]
+    fn estimates_match_measurements() {
+        // Key count, value size in bytes, and the measured resident memory of a node in MiB.
+        for (keys, value_bytes, measured) in
+            [(3_000_000, 100, 536), (500_000, 1_000, 636), (3_000_000, 14, 200)]
+        {
+            let planned = plan(&args(keys, value_bytes)).memory_bytes >> 20;
+            assert!(
+                planned.abs_diff(measured) <= measured / 4,
+                "{value_bytes}: {planned} and {measured} MiB"
+            );
+        }
+    }
+
+    #[test]
+    fn more_nodes_share_load_and_ttls_add_memory() {
+        let three = plan(&args(6_000_000, 100));
+        let six = plan(&PlanArgs { nodes: 6, ..args(6_000_000, 100) });
+        let expiring = plan(&PlanArgs { ttl: true, ..args(6_000_000, 100) });
+        assert_eq!((three.keys, three.groups, six.keys, six.groups), (6_000_000, 1, 3_000_000, 2));
+        assert_eq!(plan(&args(40_000_000, 100)).groups, 1);
+        assert!(expiring.memory_bytes > three.memory_bytes && six.cores < three.cores);
+    }
+}

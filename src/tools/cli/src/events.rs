@@ -1,0 +1,33 @@
+//! `quorate events`: lists the recent events of the cluster.
+
+use quorate_cli_io::api_client::CliRequest;
+use quorate_cli_io::command_context::ApiSession;
+use quorate_cli_io::error::Failure;
+use quorate_cli_io::text_format::Table;
+use quorate_common::api_types::Event;
+use quorate_util::clock::wall_ms;
+use serde_json::json;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EventsArgs {
+    /// Maximum number of events to show, newest first
+    #[arg(long, value_name = "N", default_value_t = 50)]
+    limit: usize,
+}
+
+pub(crate) async fn run(mut session: ApiSession, args: EventsArgs) -> Result<(), Failure> {
+    let mut events: Vec<Event> =
+        session.client.call(CliRequest::get("/v1/cluster/events")).await?.rows("events")?;
+    events.truncate(args.limit);
+    let mut table = Table::new(&["WHEN", "SEEN BY", "KIND", "EVENT"]);
+    let now_ms = wall_ms();
+    for Event { at_ms, node, kind, text } in events.clone() {
+        table.row(vec![
+            format!("{} s ago", now_ms.saturating_sub(at_ms) / 1000),
+            node.to_string(),
+            kind,
+            text,
+        ]);
+    }
+    Ok(session.output.result(&table.render(), &json!({ "events": events }))?)
+}

@@ -1,0 +1,118 @@
+//! `quorate export --rdb`: turns the keys and function libraries of a backup stream into an RDB file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_cli_io::error::Failure;
+use quorate_cluster::backup_repository::BackupHead;
+use quorate_state::command::Content;
+use quorate_state::map::Entry;
+use quorate_state::rdb::{RdbFormat, RdbKey, RdbValue, RdbWriter};
+
+use crate::redis_commands::shown_key;
+use crate::redis_databases::{DatabaseSelection, left_out_warning};
+
+/// The default of Redis's setting `databases`.
+const REDIS_DATABASES_DEFAULT: u32 = 16;
+
+/// The oldest server that has to load an RDB file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub(super) enum RdbServer {
+    /// Redis 7.0 and later, and Valkey; fails on a hash with field TTLs
+    #[default]
+    #[value(name = "redis-7.0")]
+    Redis70,
+    /// Redis 7.4 and later
+    #[value(name = "redis-7.4")]
+    Redis74,
+    /// Valkey 9 and later
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+/// An RDB file that is being written.
+pub(super) struct RdbExport {
+    writer: RdbWriter,
+    selection: DatabaseSelection,
+    names: BTreeMap<NamespaceId, String>,
+    taken_ms: u64,
+    /// The namespaces in which the backup had keys, whether they are selected or not.
+    seen: BTreeSet<NamespaceId>,
+    /// Whether a key has failed because the format has no field TTLs.
+    pub(super) needs_field_ttls: bool,
+}
+
+impl RdbExport {
+    /// Writes the header and the function libraries.
+    pub(super) fn start(
+        out: &mut Vec<u8>,
+        server: RdbServer,
+        selection: DatabaseSelection,
+        head: &BackupHead,
+    ) -> Result<Self, Failure> {
+        let format = match server {
+            RdbServer::Redis70 => RdbFormat::Redis70,
+            RdbServer::Redis74 => RdbFormat::Redis74,
+            RdbServer::Valkey9 => RdbFormat::Valkey9,
+        };
+        let mut writer = RdbWriter::start(out, format);
+        let first = selection.first_namespace();
+        let owner = if first < NUMBERED_NAMESPACES { DEFAULT_NAMESPACE } else { first };
+        for library in head.libraries.iter().filter(|library| library.namespace == owner) {
+            writer
+                .put_library(out, &BASE64_STANDARD.decode(&library.code).map_err(Failure::invalid_response)?);
+        }
+        let names = head.namespaces.iter().map(|(id, saved)| (*id, saved.name.clone())).collect();
+        Ok(Self {
+            writer,
+            selection,
+            names,
+            taken_ms: head.taken_ms,
+            seen: BTreeSet::new(),
+            needs_field_ttls: false,
+        })
+    }
+
+    /// Writes a decompressed entry, if its namespace is selected.
+    pub(super) fn put(&mut self, out: &mut Vec<u8>, key: &Key, entry: Entry) -> Result<(), Failure> {
+        self.seen.insert(key.namespace());
+        let Some(database) = self.selection.database_of(key.namespace()) else { return Ok(()) };
+        let value = match entry.content {
+            Content::Collection(collection) => RdbValue::Collection(collection),
+            _ => RdbValue::String(entry.value),
+        };
+        let Some(value) = value.without_expired_fields(self.taken_ms) else { return Ok(()) };
+        let key = RdbKey {
+            database,
+            key: Bytes::copy_from_slice(key.user_key()),
+            value,
+            deadline_ms: entry.deadline,
+        };
+        self.writer.put_key(out, &key).map_err(|error| {
+            self.needs_field_ttls = true;
+            let detail = format!("\"{}\" in database {database}: {error}", shown_key(&key.key));
+            Failure::error("A key cannot be exported", detail)
+                .hint("add --rdb-for redis-7.4 or --rdb-for valkey-9, or remove the field TTLs with HPERSIST")
+        })
+    }
+
+    /// Writes the end of the file. Returns warnings about what a server needs in order to have all keys.
+    pub(super) fn finish(self, out: &mut Vec<u8>) -> Vec<String> {
+        self.writer.finish(out);
+        let mut warnings = Vec::new();
+        for (id, name) in self.names.iter().filter(|(id, _)| self.seen.contains(id)) {
+            warnings.extend(left_out_warning(self.selection, *id, name));
+        }
+        let last = self.seen.iter().filter_map(|id| self.selection.database_of(*id)).max();
+        if let Some(last) = last.filter(|last| *last >= REDIS_DATABASES_DEFAULT) {
+            warnings.push(format!(
+                "The dump has database {last}. Redis loads it only with `databases {}` or more.",
+                last + 1
+            ));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,160 @@
+//! One database of a Redis as the destination of a mirror. Key states become commands that replace or delete
+//! the whole key.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Once};
+
+use bytes::Bytes;
+use quorate_backup_import::redis_client::RedisReply;
+use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_cli_io::error::Failure;
+use quorate_cli_io::output::warn;
+use quorate_client::{KeyStates, KeysPage, MergedStates, MirrorDestination, StateParts};
+use quorate_node::{MirroredState, PartAssembler, decode_states};
+use quorate_state::map::Entry;
+
+use super::server::{Pipeline, RedisError, RedisServer};
+use crate::limits::{MIRROR_PIPELINE_BYTES, MIRROR_SCAN_KEYS};
+use crate::redis_commands::{replace_key, shown_key};
+
+/// The cursor with which `SCAN` starts and ends.
+const SCAN_START: &str = "0";
+
+/// The entry of each key and the group time at which it was read, or `None` if the key does not exist.
+type Entries = BTreeMap<Bytes, Option<(Entry, u64)>>;
+
+/// A database that a mirror keeps equal to a namespace.
+pub(super) struct RedisDatabase {
+    server: Arc<RedisServer>,
+    number: u32,
+    field_ttl_warning: Once,
+}
+
+impl RedisDatabase {
+    pub(super) fn new(server: Arc<RedisServer>, number: u32) -> Self {
+        Self { server, number, field_ttl_warning: Once::new() }
+    }
+
+    async fn write(
+        &self,
+        entries: Entries,
+        read_ms: &RangeInclusive<u64>,
+    ) -> Result<MergedStates, RedisError> {
+        let applied = entries.len() as u64;
+        for pipeline in self.pipelines(entries, read_ms)? {
+            self.server.write(self.number, &pipeline).await?;
+        }
+        Ok(MergedStates { applied, stale: 0 })
+    }
+
+    /// Returns the commands in pipelines of limited size, so that other keys can be sent between those of a
+    /// large value.
+    fn pipelines(
+        &self,
+        entries: Entries,
+        read_ms: &RangeInclusive<u64>,
+    ) -> Result<Vec<Pipeline>, RedisError> {
+        let has_field_ttls = self.server.info.has_field_ttls();
+        let mut pipelines: Vec<Pipeline> = Vec::new();
+        let mut emit = |arguments: &[&[u8]]| match pipelines.last_mut() {
+            Some(pipeline) if pipeline.bytes.len() < MIRROR_PIPELINE_BYTES => pipeline.push(arguments),
+            _ => pipelines.push(Pipeline::of(arguments)),
+        };
+        for (key, entry) in entries {
+            let Some((entry, time_ms)) = entry else {
+                emit(&[b"DEL", &key]);
+                continue;
+            };
+            let mut entry = entry.decompressed().map_err(malformed)?;
+            let offset_ms = clock_offset_ms(time_ms, read_ms);
+            entry.deadline = entry.deadline.map(|deadline| deadline.saturating_add_signed(offset_ms));
+            entry.content.shift_field_deadlines(offset_ms);
+            if !has_field_ttls && entry.content.field_deadline().is_some() {
+                self.warn_about_field_ttls(&key);
+            }
+            replace_key(&key, entry, has_field_ttls, &mut emit);
+        }
+        Ok(pipelines)
+    }
+
+    fn warn_about_field_ttls(&self, key: &[u8]) {
+        self.field_ttl_warning.call_once(|| {
+            warn(&format!(
+                "Hashes in database {}, such as \"{}\", are mirrored without their field TTLs, which need Redis 7.4 or \
+                 Valkey 9. Those fields will not expire after the mirror has stopped.",
+                self.number,
+                shown_key(key)
+            ));
+        });
+    }
+}
+
+impl MirrorDestination for RedisDatabase {
+    type Error = RedisError;
+
+    const RESOLVES_CONFLICTS: bool = false;
+
+    async fn keys(&self, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, RedisError> {
+        let count = MIRROR_SCAN_KEYS.to_string();
+        let scan = [b"SCAN", cursor.unwrap_or(SCAN_START).as_bytes(), b"COUNT", count.as_bytes()];
+        let reply = self.server.read(self.number, &scan).await?;
+        let page = match &reply {
+            RedisReply::List(page) => {
+                page.first().and_then(RedisReply::text).zip(page.get(1).and_then(RedisReply::strings))
+            }
+            _ => None,
+        };
+        let (cursor, mut keys) =
+            page.ok_or_else(|| malformed("the reply to SCAN is not a cursor and keys"))?;
+        // The cluster cannot be queried for a longer key, so such a key stays.
+        keys.retain(|key| key.starts_with(prefix.as_bytes()) && key.len() <= KEY_BYTES_MAX);
+        Ok(KeysPage { keys, cursor: (cursor != SCAN_START).then(|| cursor.to_owned()) })
+    }
+
+    async fn merge(&self, states: &KeyStates) -> Result<MergedStates, RedisError> {
+        let mut entries: Entries = states.keys.iter().map(|key| (key.clone(), None)).collect();
+        for (key, state) in decode_states(states.encoded.clone()).map_err(malformed)? {
+            let entry = match state {
+                MirroredState::Entry(_, entry, time_ms) => Some((entry, time_ms)),
+                MirroredState::Deleted(..) | MirroredState::Absent(..) => None,
+            };
+            entries.insert(key, entry);
+        }
+        self.write(entries, &states.read_ms).await
+    }
+
+    async fn merge_parts(&self, mut parts: StateParts) -> Result<MergedStates, RedisError> {
+        let mut assembler = PartAssembler::default();
+        while let Some(part) = parts.next_part().await? {
+            assembler.push(part).map_err(malformed)?;
+        }
+        let entry = assembler.finish().map_err(malformed)?;
+        self.write(Entries::from([(parts.key, entry)]), &parts.read_ms).await
+    }
+}
+
+/// Returns how far the wall clock is ahead of a group whose time was `time_ms` at some instant in `read_ms`.
+///
+/// This is the smallest offset that fits. So clocks that agree leave a deadline exact, however long the read
+/// took.
+fn clock_offset_ms(time_ms: u64, read_ms: &RangeInclusive<u64>) -> i64 {
+    let wall_ms = time_ms.max(*read_ms.start()).min(*read_ms.end());
+    wall_ms.cast_signed() - time_ms.cast_signed()
+}
+
+fn malformed(error: impl Display) -> RedisError {
+    RedisError::Failed(Failure::invalid_response(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadlines_are_shifted_only_if_the_clocks_differ() {
+        let offsets = [900, 1000, 1020, 1050, 1200].map(|time_ms| clock_offset_ms(time_ms, &(1000..=1050)));
+        assert_eq!(offsets, [100, 0, 0, 0, -150]);
+    }
+}

@@ -1,0 +1,58 @@
+//! Which namespaces an RDB export or a mirror copies, and into which databases of the Redis.
+
+use quorate_backup_import::IMPORTS;
+use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_node::{MIRROR_CURSORS, MIRROR_STAMPS};
+
+/// The namespaces that are copied to a Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DatabaseSelection {
+    /// Every numbered database, under its own number.
+    Numbered,
+    /// One namespace, into this database.
+    One { namespace: NamespaceId, database: u32 },
+}
+
+impl DatabaseSelection {
+    /// Selects one namespace. By default it keeps its number, unless that was assigned and so is too high for
+    /// a usual Redis.
+    pub(crate) fn one(namespace: NamespaceId, database: Option<u32>) -> Self {
+        let default = if namespace < NUMBERED_NAMESPACES { namespace.into() } else { 0 };
+        Self::One { namespace, database: database.unwrap_or(default) }
+    }
+
+    /// Returns the first selected namespace. The others have the same function libraries.
+    pub(crate) fn first_namespace(self) -> NamespaceId {
+        match self {
+            Self::Numbered => DEFAULT_NAMESPACE,
+            Self::One { namespace, .. } => namespace,
+        }
+    }
+
+    /// Returns the database into which a namespace is copied, if it is selected.
+    pub(crate) fn database_of(self, id: NamespaceId) -> Option<u32> {
+        match self {
+            Self::Numbered => (id < NUMBERED_NAMESPACES).then_some(id.into()),
+            Self::One { namespace, database } => (id == namespace).then_some(database),
+        }
+    }
+
+    /// Returns the namespace that is copied into a database, if there is one.
+    pub(crate) fn namespace_of(self, number: u32) -> Option<NamespaceId> {
+        match self {
+            Self::Numbered => NamespaceId::try_from(number).ok().filter(|id| *id < NUMBERED_NAMESPACES),
+            Self::One { namespace, database } => (number == database).then_some(namespace),
+        }
+    }
+}
+
+/// Returns a warning if a namespace with an application's keys is missing from a copy of all databases.
+pub(crate) fn left_out_warning(selection: DatabaseSelection, id: NamespaceId, name: &str) -> Option<String> {
+    let is_internal = name == IMPORTS || name == MIRROR_CURSORS || name.ends_with(MIRROR_STAMPS);
+    (selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal).then(|| {
+        format!(
+            "The namespace {name} is left out, because it is not one of the databases below {NUMBERED_NAMESPACES}. \
+             Copy it separately, with --namespace {name}."
+        )
+    })
+}

@@ -1,0 +1,122 @@
+//! Recovers the groups that have lost their quorum. The procedure is in `docs/operations/runbook.md`.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_cli_io::error::Failure;
+use quorate_cli_io::output::{Output, confirm_unless};
+use quorate_cluster::recovery::OfflineNode;
+use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
+use quorate_cluster::recovery::report::SurvivorReport;
+use quorate_common::health::named;
+use quorate_state::map::SlotSpan;
+use quorate_util::clock::wall_ms;
+use serde_json::json;
+
+use super::{RepairArgs, failed};
+
+pub(super) async fn report(args: &RepairArgs, file: &Path, mut output: Output) -> Result<(), Failure> {
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    let report = node.report().await;
+    let report = node.close().await.and(report).map_err(failed)?;
+    write_report(&report, file).with_context(|| format!("writing {}", file.display())).map_err(failed)?;
+    let text = format!(
+        "The report of node {} is in {}. Keep the node stopped, and copy the reports of all survivors to each of them.",
+        report.node,
+        file.display()
+    );
+    Ok(output.result(&text, &json!({ "node": report.node, "message": text }))?)
+}
+
+pub(super) async fn recover(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
+    let mut reports = Vec::new();
+    for file in &args.recover {
+        let context =
+            || format!("reading {}, which `quorate repair --report` must have written", file.display());
+        reports.push(read_report(file).with_context(context).map_err(failed)?);
+    }
+    let plan = RecoveryPlan::new(reports, &args.lost_nodes.iter().copied().collect()).map_err(failed)?;
+    let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    node.check_plan(&plan).await.map_err(failed)?;
+    output.result(&render(&plan, wall_ms()), &json!(plan))?;
+    let warning = format!(
+        "Continue only if you have copied the data directories, and if {} can never start again. The recovered cluster \
+         refuses lost nodes, but they are still a majority of their old groups, and could accept writes.",
+        named("node", &args.lost_nodes)
+    );
+    confirm_unless(args.yes, &warning)?;
+    let applied = node.apply_plan(&plan).await;
+    node.close().await.and(applied).map_err(failed)?;
+    let text = format!(
+        "This node belongs to cluster {} now. Once the same is true of {}, start the survivors as before.",
+        plan.cluster_id,
+        named("node", &plan.survivors())
+    );
+    Ok(output.result(&text, &json!({ "cluster_id": plan.cluster_id, "message": text }))?)
+}
+
+fn write_report(report: &SurvivorReport, file: &Path) -> anyhow::Result<()> {
+    Ok(fs::write(file, serde_json::to_vec(report)?)?)
+}
+
+fn read_report(file: &Path) -> anyhow::Result<SurvivorReport> {
+    Ok(serde_json::from_slice(&fs::read(file)?)?)
+}
+
+fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
+    let mut lines = Vec::new();
+    if !plan.intact_groups.is_empty() {
+        lines.push(format!("The survivors have a quorum in {}.", named("group", &plan.intact_groups)));
+    }
+    for (group, GroupPlan { source, last_index, written_ms, rolled_back_slots, deleted, .. }) in
+        &plan.recovered_groups
+    {
+        let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.saturating_sub(at_ms) / 1000));
+        let contents = if *group == 0 { "changes to users, namespaces and settings" } else { "writes" };
+        lines.push(match last_index {
+            Some(index) => format!(
+                "Group {group} is recovered from node {source}, up to entry {index}{}. Later {contents} are lost.",
+                age.unwrap_or_default()
+            ),
+            None => format!("Group {group} restarts empty, because no survivor can read a replica. All its keys are lost."),
+        });
+        if !rolled_back_slots.is_empty() {
+            lines.push(format!(
+                "  Slots that may lose their latest writes: {}",
+                render_slots(rolled_back_slots)
+            ));
+        }
+        for (node, reason) in deleted {
+            lines.push(format!("  The replica of node {node} does not load, and is deleted: {reason}"));
+        }
+    }
+    if !plan.unowned_slots.is_empty() {
+        lines.push(format!(
+            "No surviving replica owns these slots, so all their keys may be lost: {}",
+            render_slots(&plan.unowned_slots)
+        ));
+    }
+    lines.push(format!("Transactions and slot migrations in doubt: {}", plan.in_doubt.len()));
+    lines.extend(plan.in_doubt.iter().map(render_txn));
+    lines.push(
+        "Other cross-group writes may be partial, because a finished transaction leaves no record."
+            .to_owned(),
+    );
+    lines.join("\n")
+}
+
+fn render_slots(spans: &[SlotSpan]) -> String {
+    let ranges: Vec<String> = spans.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+    ranges.join(",")
+}
+
+fn render_txn(TxnInDoubt { id, commits, missing_in, keys }: &TxnInDoubt) -> String {
+    let outcome = match (commits, missing_in.is_empty()) {
+        (true, true) => "commits".to_owned(),
+        (true, false) => format!("commits, but may be missing in {}", named("group", missing_in)),
+        (false, _) => "aborts, but may have been acknowledged".to_owned(),
+    };
+    let keys = if keys.is_empty() { String::new() } else { format!("; locked keys: {}", keys.join(" ")) };
+    format!("  {id} {outcome}{keys}")
+}

@@ -1,0 +1,163 @@
+//! `quorate token`: manages access tokens. This module also loads the token with which the CLI authenticates.
+
+use std::time::Duration;
+
+use hyper::Method;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_cli_io::api_client::CliRequest;
+use quorate_cli_io::command_context::ApiSession;
+use quorate_cli_io::error::{Exit, Failure, Subject};
+use quorate_cli_io::output::{confirm, needs_confirmation, print_if_terminal};
+use quorate_cli_io::text_format::Table;
+use quorate_common::api_types::TokenView;
+use quorate_common::config::units;
+use quorate_util::clock;
+
+const TOKENS: &str = "/v1/tokens";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create a token and print it; it is never shown again
+    Create {
+        /// Name of the token's user, which must not exist yet
+        #[arg(long)]
+        name: String,
+        /// Redis ACL rules, such as `~user:* &* +@all -@admin db=default`, or the rights `admin`, `metrics`
+        /// and `replicate`; repeatable
+        #[arg(long, value_name = "RULES", required = true, allow_hyphen_values = true)]
+        allow: Vec<String>,
+        /// Time until the token expires, such as 12h or 30d [default: never]
+        #[arg(long, value_name = "TIME", value_parser = units::duration)]
+        expires_in: Option<Duration>,
+        /// Rate limit in operations per second, per node [default: unlimited]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        operations_per_second: Option<u64>,
+    },
+    /// List the tokens and the other users, without their passwords
+    List,
+    /// Delete a token or another user, which revokes its access
+    Delete {
+        /// Id or name of the token
+        token: String,
+        /// Do not prompt for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+pub(crate) async fn run(session: ApiSession, command: TokenCommand) -> Result<(), Failure> {
+    match command {
+        TokenCommand::Create { name, allow, expires_in, operations_per_second } => {
+            let expires_in_ms = expires_in.map(|time| time.as_millis() as u64);
+            let body = serde_json::json!({
+                "name": name,
+                "allow": allow,
+                "expires_in_ms": expires_in_ms,
+                "operations_per_second": operations_per_second,
+            });
+            create(session, &body).await
+        }
+        TokenCommand::List => list(session).await,
+        TokenCommand::Delete { token, yes } => delete(session, &token, yes).await,
+    }
+}
+
+/// The response to a token creation request: the new token's id and secret.
+#[derive(serde::Deserialize)]
+struct Created {
+    id: String,
+    token: String,
+}
+
+async fn create(mut session: ApiSession, body: &serde_json::Value) -> Result<(), Failure> {
+    let request = CliRequest::new(Method::POST, TOKENS, Subject::Cluster).json(body);
+    let response = session.client.call(request).await?;
+    session.output.response(&response, || {
+        let Created { id, token } = response.read()?;
+        print_if_terminal(&format!("token {id}: save the following secret, it is not shown again"));
+        Ok(token)
+    })
+}
+
+async fn list(mut session: ApiSession) -> Result<(), Failure> {
+    let response = session.client.call(CliRequest::get(TOKENS)).await?;
+    session.output.response(&response, || Ok(table(&response.rows("tokens")?, clock::wall_ms())))
+}
+
+async fn delete(mut session: ApiSession, id_or_name: &str, yes: bool) -> Result<(), Failure> {
+    let must_confirm = needs_confirmation(yes)?;
+    let tokens: Vec<TokenView> = session.client.call(CliRequest::get(TOKENS)).await?.rows("tokens")?;
+    let found =
+        tokens.iter().find(|token| token.id == id_or_name || token.name == id_or_name).ok_or_else(|| {
+            Failure::new(
+                Exit::NotFound,
+                "No such token",
+                format!("no token has the id or name `{id_or_name}`"),
+            )
+            .suggest_command("token list")
+        })?;
+    if must_confirm {
+        confirm(&format!("Token {} ({}) will be revoked.", found.id, found.name))?;
+    }
+    let path = format!("{TOKENS}/{}", utf8_percent_encode(&found.id, NON_ALPHANUMERIC));
+    let response = session.client.call(CliRequest::new(Method::DELETE, path, Subject::Cluster)).await?;
+    session.output.response(&response, || Ok(format!("deleted {}", found.id)))
+}
+
+/// Returns a table with a line for each rule. Cells that would repeat the line above are left empty.
+fn table(tokens: &[TokenView], now_ms: u64) -> String {
+    let mut table = Table::new(&["ID", "NAME", "EXPIRES", "ALLOW"]);
+    for token in tokens {
+        let expires = token
+            .expires_ms
+            .map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
+        let first = [token.id.clone(), token.name.clone(), expires];
+        for (index, rule) in token.allow.iter().enumerate() {
+            let same = || " ".to_owned();
+            let cells = first.iter().map(|cell| if index == 0 { cell.clone() } else { same() });
+            table.row(cells.chain([rule.clone()]).collect());
+        }
+    }
+    table.render()
+}
+
+fn format_remaining(expires_ms: u64, now_ms: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+    let left_ms = expires_ms.saturating_sub(now_ms);
+    let unit = UNITS.iter().find(|(unit_ms, _)| left_ms >= *unit_ms);
+    unit.map_or_else(|| "expired".to_owned(), |(unit_ms, name)| format!("in {}{name}", left_ms / unit_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_has_one_line_per_rule() {
+        let allow = vec!["~* +@all".into(), "metrics".into()];
+        let token = TokenView {
+            id: "1f".into(),
+            name: "app".into(),
+            allow,
+            created_ms: 0,
+            expires_ms: None,
+            operations_per_second: None,
+        };
+        let expected = "ID  NAME  EXPIRES  ALLOW\n1f  app   never    ~* +@all\n                   metrics\n";
+        assert_eq!(table(&[token], 0), expected);
+    }
+
+    #[test]
+    fn remaining_time_uses_largest_unit() {
+        let cases = [
+            (0, "expired"),
+            (999, "expired"),
+            (1_000, "in 1s"),
+            (7_200_000, "in 2h"),
+            (172_800_000, "in 2d"),
+        ];
+        for (expires_ms, text) in cases {
+            assert_eq!(format_remaining(5 + expires_ms, 5), text);
+        }
+    }
+}
