@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::Storage;
 use tokio::sync::watch;

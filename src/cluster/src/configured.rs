@@ -14,7 +14,7 @@ use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_common::config::settings::Setting;
 use quorate_common::error::Result;
 use quorate_node::Node;
-use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::Configured;
 use tokio::time::sleep;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::error::Result;
-use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
+use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;

@@ -15,8 +15,8 @@ use quorate_common::config::settings::Setting;
 use quorate_common::error::{Error, Result};
 use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_node::Node;
+use quorate_node::catalog::store::MetadataChange;
 use quorate_node::errors::{conflict, invalid_value, partly_applied};
-use quorate_node::meta_group::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 use tokio::time::Instant;
 

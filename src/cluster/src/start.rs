@@ -16,8 +16,8 @@ use quorate_group::{
 };
 use quorate_node::Node;
 use quorate_node::UserSettings;
+use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
 use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
-use quorate_node::watch::keyspace_events::publish_keyspace_events;
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_transport::tls::Security;

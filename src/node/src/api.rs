@@ -23,9 +23,9 @@ use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
 use quorate_transport::tls::Security;
 use tokio::time::Instant;
 
+use crate::catalog::store::MetadataStore;
 use crate::deadline::Deadline;
-use crate::meta_group::store::MetadataStore;
-use crate::read_through::Loaders;
+use crate::features::read_through::Loaders;
 use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{

@@ -9,7 +9,8 @@
 //! | Reads and writes | `reads`, `writes` | The batches and proposals of single groups |
 //! | Transactions | `txn` | Cross-group commits and latches |
 //! | Requests | `requests` | Nothing: it divides pipelines among the layers above in this table |
-//! | Features | `meta_group`, `watch`, `locks`, `read_through`, `mirror` and others | One feature's state |
+//! | Catalog | `catalog` | What the meta group stores: the metadata, namespaces, users and scripts |
+//! | Features | `features` | The state of watches, locks, read-through and others |
 //!
 //! Reads and writes are methods of [`Node`]. It hands out the other components, as in
 //! `node.namespaces().list(deadline)`.
@@ -28,54 +29,54 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod blocked_keys;
+pub mod catalog;
 pub mod deadline;
 pub mod errors;
-mod fill_leases;
-mod idempotency;
-mod import;
+pub mod features;
 pub mod limits;
-mod locks;
 pub mod memory_shares;
-pub mod meta_group;
 pub mod metadata;
 mod metrics;
-mod mirror;
 mod peer_requests;
-mod read_through;
 pub mod reads;
 pub mod request_types;
 pub mod requests;
-mod resp_bridge;
 pub mod routing;
 pub mod rpc;
 pub mod slot_ring;
 pub mod storage;
 pub mod txn;
 mod txn_api;
-pub mod watch;
 pub mod writes;
 
 use std::fmt;
 use std::sync::Arc;
 
-pub use blocked_keys::BlockedKeys;
-pub use fill_leases::{FillLease, FillLeases, FillOptions, FillToken};
-pub use import::ImportCounts;
-pub use locks::{Fence, LockAcquisition, LockInfo, LockResult, Locks, lock_key};
-pub use meta_group::functions::Functions;
-pub use meta_group::name_resolution::NameResolution;
-pub use meta_group::namespaces::Namespaces;
-pub use meta_group::scripts::Scripts;
-use meta_group::store::MetadataStore;
-pub use meta_group::users::{TokenRequest, UserSettings, Users};
-pub use metadata::backup_schedule::BackupSchedule;
-pub use metrics::process::{cpu_seconds, system_memory_bytes};
-pub use mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
-pub use mirror::{
+pub use catalog::functions::Functions;
+pub use catalog::name_resolution::NameResolution;
+pub use catalog::namespaces::Namespaces;
+pub use catalog::scripts::Scripts;
+use catalog::store::MetadataStore;
+pub use catalog::users::{TokenRequest, UserSettings, Users};
+pub use features::blocked_keys::BlockedKeys;
+pub use features::fill_leases::{FillLease, FillLeases, FillOptions, FillToken};
+pub use features::import::ImportCounts;
+pub use features::locks::{Fence, LockAcquisition, LockInfo, LockResult, Locks, lock_key};
+pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
+pub use features::mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
     encode_states,
 };
+use features::read_through::Loaders;
+pub use features::read_through::{LoadedKey, ReadThrough};
+pub use features::resp_bridge::{
+    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands, RespBridge,
+};
+pub use features::watch::{
+    DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches,
+};
+pub use metadata::backup_schedule::BackupSchedule;
+pub use metrics::process::{cpu_seconds, system_memory_bytes};
 use parking_lot::Mutex;
 use quorate_auth::Authenticator;
 use quorate_common::client_memory::ClientMemory;
@@ -85,15 +86,10 @@ use quorate_common::trace::SlowLog;
 pub use quorate_group::SlotOwnership;
 pub use quorate_transport::peer::PeerState;
 use quorate_transport::tls::Security;
-use read_through::Loaders;
-pub use read_through::{LoadedKey, ReadThrough};
 pub use reads::heavy_read::RangeReader;
 pub use reads::{KeyCount, Scan, ScanPage, Scope};
 pub use request_types::{Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
 use requests::Requests;
-pub use resp_bridge::{
-    ChannelMessage, JsonCommands, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands, RespBridge,
-};
 use storage::Storage;
 pub use storage::identity::{set_aside_removed_node, stored_node};
 pub use storage::{MemoryUsage, TransferCharge};
@@ -101,7 +97,6 @@ pub use txn::delegation::{DelegatedProposal, Delegation};
 pub use txn::expiry_lock::ExpiryLock;
 pub use txn::latch::Latches;
 pub use txn::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
-pub use watch::{DeliveredChange, GroupChanges, WatchCursor, WatchEvent, WatchSpec, Watcher, Watches};
 
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::health::FailureTolerance;
 use quorate_node::Node;
-use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::routing::Router;
 use quorate_node::storage::Storage;

@@ -16,8 +16,8 @@ use quorate_common::api_types::{ClusterView, Event, Operation, OperationState, T
 use quorate_common::config::online::EVICTION_POLICY;
 use quorate_common::health::{GroupHealth, HealthState, named};
 use quorate_group::Group;
-use quorate_node::meta_group::namespaces::display_name;
-use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::catalog::namespaces::display_name;
+use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_transport::peer::PeerState;

@@ -14,7 +14,7 @@ use quorate_common::metrics::Scrape;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
 use quorate_group::{ChangeError, Group};
-use quorate_node::meta_group::store::MetadataStore;
+use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, NodeRecord};
 use quorate_node::requests::Requests;
 use quorate_node::storage::{PendingRecovery, Storage};

@@ -15,7 +15,7 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_base::NodeId;
 use quorate_common::api_types::NodeSpec;
-use quorate_node::meta_group::store::{MetadataChange, MetadataStore};
+use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::rpc;
 use quorate_node::storage::identity::OwnAddress;

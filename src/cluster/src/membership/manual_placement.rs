@@ -11,7 +11,7 @@ use std::sync::Arc;
 use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_group::ChangeError;
-use quorate_node::meta_group::store::{MetadataChange, unknown_group};
+use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use quorate_base::simulation::TestRng;
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::Result;
 use quorate_group::simulation_probe::Role;
-use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 
 use super::simulated::{Cluster, Simulated};

@@ -9,7 +9,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{OperationState, RebalanceSettings};
 use quorate_common::config::Config;
 use quorate_common::error::ErrorKind;
-use quorate_node::meta_group::store::MetadataChange;
+use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
 use tokio::time::Instant;
 

@@ -14,9 +14,9 @@ use quorate_state::map::ValuePart;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use crate::catalog::store::{MetadataStore, functions_key};
 use crate::errors::nothing_written;
 use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, META_CONFLICTS_MAX, META_TIMEOUT};
-use crate::meta_group::store::{MetadataStore, functions_key};
 
 /// The libraries with the version of their key, which is `None` until the first one is loaded.
 #[derive(Clone, Default)]

@@ -18,12 +18,12 @@ use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout_at};
 
+use crate::catalog::functions::Functions;
+use crate::catalog::name_resolution::NameResolution;
+use crate::catalog::store::{MetadataChange, MetadataStore};
+use crate::catalog::users::Users;
 use crate::errors::{conflict, invalid_value, nothing_written, partly_applied};
 use crate::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
-use crate::meta_group::functions::Functions;
-use crate::meta_group::name_resolution::NameResolution;
-use crate::meta_group::store::{MetadataChange, MetadataStore};
-use crate::meta_group::users::Users;
 use crate::metadata::ClusterMetadata;
 use crate::reads::KeyCount;
 use crate::requests::Requests;

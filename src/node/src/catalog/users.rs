@@ -27,11 +27,11 @@ use quorate_state::map::{Entry, Lookup};
 use quorate_util::{clock, random};
 use tokio::time::sleep;
 
+use crate::catalog::store::{MetadataStore, parse, to_json, users_key};
 use crate::errors::{conflict, invalid_value, nothing_written};
 use crate::limits::{
     META_CONFLICTS_MAX, NO_USERS_CONFIRM_INTERVAL, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY,
 };
-use crate::meta_group::store::{MetadataStore, parse, to_json, users_key};
 
 /// An empty file in the data directory, which says that the user `default` has been changed. After a restart
 /// the local replica may show an older registry, and without this file the node would take itself for open.

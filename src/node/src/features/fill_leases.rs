@@ -1,9 +1,9 @@
 //! Fill leases, which prevent cache stampedes: one client fetches a missing key from the origin while the
 //! others wait for the result.
 //!
-//! A fill lease is a lock ([`crate::locks`]) with a TTL, stored under the same key in an internal namespace.
-//! Any change to the key revokes the lease, so a value fetched before a write or delete can never overwrite
-//! it. Leases are replicated, so a new leader does not grant a second one.
+//! A fill lease is a lock ([`crate::features::locks`]) with a TTL, stored under the same key in an internal
+//! namespace. Any change to the key revokes the lease, so a value fetched before a write or delete can never
+//! overwrite it. Leases are replicated, so a new leader does not grant a second one.
 //!
 //! Negative caching: a key that is missing at the origin is stored as a fill lease owned by [`Fill::ABSENT`].
 //!
@@ -24,8 +24,8 @@ use quorate_state::map::ValuePart;
 use quorate_transport::peer::PeerState;
 use tokio::time::Instant;
 
+use crate::features::locks::refusal;
 use crate::limits::UNCACHEABLE_MS;
-use crate::locks::refusal;
 use crate::{Node, Read, ReadOk, WriteOk};
 
 /// The owner of the fill lease while the origin's responses are known to be uncacheable. Readers then fetch

@@ -15,13 +15,13 @@ use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
+use crate::features::resp_bridge::RespBridge;
 use crate::limits::{
     KEY_EVENTS_BATCH_BYTES_MAX, KEY_EVENTS_BATCH_MAX, KEY_EVENTS_PAUSE, KEY_EVENTS_PAUSE_MAX,
     KEY_EVENTS_RETAINED_BYTES_MAX, KEY_EVENTS_RETAINED_MAX, KEY_EVENTS_TRIM_INTERVAL,
 };
 use crate::metadata::ClusterMetadata;
 use crate::requests::Requests;
-use crate::resp_bridge::RespBridge;
 use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands};
 
 /// The number of the last notification of a log entry, so that a follower knows it without building the

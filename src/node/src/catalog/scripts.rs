@@ -10,11 +10,11 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_state::collection::{Collection, CollectionCall, CollectionCommand};
 use quorate_state::command::{Command, Condition, Content, Expiry, Flush, OnCollection, Reply, Set, Txn};
 
+use crate::catalog::store::MetadataStore;
 use crate::limits::{
     SCRIPT_LOAD_ATTEMPTS_MAX, SCRIPTS_BYTES_PER_USER_MAX, SCRIPTS_LOADED_BYTES_MAX, SCRIPTS_LOADED_FOR,
     SCRIPTS_PER_USER_MAX,
 };
-use crate::meta_group::store::MetadataStore;
 use crate::metadata::META_GROUP;
 use crate::storage::Storage;
 

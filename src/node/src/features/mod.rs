@@ -1,0 +1,11 @@
+//! The features that are built on the request path, which knows none of them. Each owns its state.
+
+pub(crate) mod blocked_keys;
+pub(crate) mod fill_leases;
+mod idempotency;
+pub(crate) mod import;
+pub(crate) mod locks;
+pub(crate) mod mirror;
+pub(crate) mod read_through;
+pub(crate) mod resp_bridge;
+pub mod watch;
