@@ -11,6 +11,7 @@ const SERVER: &[&str] = &["src"];
 const STORE: &[&str] = &["raft-store"];
 const PRODUCT: &[&str] = &["src", "raft-store"];
 const WORKSPACE: &[&str] = &["src", "raft-store", "cluster-tests", "bench"];
+const FRONT_ENDS: &[&str] = &["src/http", "src/redis", "src/tools"];
 const THIS_FILE: &str = "src/quorate/tests/architecture.rs";
 /// `max_width` in `rustfmt.toml`.
 const COLUMNS_MAX: usize = 110;
@@ -75,39 +76,17 @@ fn only_the_adapters_and_the_group_layer_use_openraft() {
 #[test]
 fn front_ends_do_not_use_raft_or_the_transport() {
     for word in ["quorate_group", "quorate_wal", "quorate_transport::peer"] {
-        assert_unused(
-            word,
-            &[
-                "src/http",
-                "src/redis/commands",
-                "src/redis/server",
-                "src/tools/cli",
-                "src/tools/cli-io",
-                "src/tools/backup-import",
-            ],
-            &[],
-        );
+        assert_unused(word, FRONT_ENDS, &[]);
     }
     // `quorate repair` parses the addresses of log entries.
-    assert_unused(
-        "raft_store",
-        &[
-            "src/http",
-            "src/redis/commands",
-            "src/redis/server",
-            "src/tools/cli",
-            "src/tools/cli-io",
-            "src/tools/backup-import",
-        ],
-        &["src/tools/cli/src/repair"],
-    );
+    assert_unused("raft_store", FRONT_ENDS, &["src/tools/cli/src/repair"]);
 }
 
 #[test]
 fn front_ends_do_not_use_each_other() {
     assert_unused("quorate_redis_server", &["src/http"], &[]);
     assert_unused("quorate_http", &["src/redis/server"], &[]);
-    assert_unused("quorate_node", &["src/redis/commands"], &[]);
+    assert_unused("quorate_node", &["src/redis/commands", "src/redis/lua"], &[]);
 }
 
 #[test]

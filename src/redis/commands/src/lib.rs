@@ -1,4 +1,4 @@
-//! The Redis protocol, pure planners for the Redis data commands, and the Lua sandbox.
+//! The Redis protocol, and pure planners for the Redis data commands.
 //!
 //! A server processes a request in these steps:
 //!
@@ -9,7 +9,7 @@
 //! [`protocol::parse`] splits the input into commands. [`planners::find`] looks a command up, and its planner
 //! converts the arguments into a [`plan::Plan`]: the reads or writes to perform, and a function that builds
 //! the reply from their results. [`protocol::encode`] writes that reply, a [`protocol::Value`], as RESP2 or
-//! RESP3. [`errors`] has the error replies, and [`lua`] runs scripts.
+//! RESP3. [`errors`] has the error replies.
 //!
 //! This crate knows nothing of the node or of connections. `quorate-redis-server` executes the plans, and
 //! implements the commands that need such state, such as `MULTI`, `SUBSCRIBE` and `CLUSTER`.
@@ -19,7 +19,6 @@
 pub mod command_info;
 pub mod errors;
 pub mod limits;
-pub mod lua;
 pub mod plan;
 pub mod planners;
 pub mod protocol;

@@ -8,7 +8,7 @@ use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::warn_labelled;
 use quorate_client::ClientError;
-use quorate_commands::lua::library_name;
+use quorate_lua::library_name;
 
 use super::Importer;
 use super::functions::function_command;

@@ -66,7 +66,7 @@ pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
     let heaps_max = cgroup::memory_limit().map(|_| worker_threads(threads));
     let resident_bytes_max = usize::try_from(plan.resident_bytes_max).unwrap_or(usize::MAX);
     quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max, resident_bytes_max);
-    quorate_commands::lua::set_memory_limit(plan.script_bytes);
+    quorate_lua::set_memory_limit(plan.script_bytes);
 }
 
 /// Returns the runtime of a node with this many threads. 0 means half as many threads as there are cores. The

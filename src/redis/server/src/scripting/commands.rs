@@ -8,14 +8,14 @@ use futures_util::future::try_join;
 use quorate_auth::{Caller, Denied};
 use quorate_base::integer::parse_integer;
 use quorate_base::key::{Key, NamespaceId};
-use quorate_commands::lua;
-use quorate_commands::lua::{Script, ScriptCall};
 use quorate_commands::plan::Context;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::planners::spec::DataCommand;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::functions::Libraries;
+use quorate_lua as lua;
+use quorate_lua::{Script, ScriptCall};
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use quorate_commands::lua::{self, LimitExceeded, ScriptFailure, charge_reply};
 use quorate_commands::protocol::Value;
+use quorate_lua::{self as lua, LimitExceeded, ScriptFailure, charge_reply};
 use quorate_state::reply_budget::ReplyBudget;
 use tokio::time::Instant;
 

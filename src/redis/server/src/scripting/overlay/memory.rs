@@ -6,9 +6,9 @@
 //! run.
 
 use quorate_cluster::ClusterNode;
-use quorate_commands::lua::MemoryPolicy;
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
+use quorate_lua::MemoryPolicy;
 
 /// The state of the out-of-memory check during one attempt.
 #[derive(Debug, Default)]

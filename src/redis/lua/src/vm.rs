@@ -25,8 +25,8 @@ use crate::limits::{
     LIBRARY_LOAD_TIME_MAX, SCRIPT_COLLECTED_BYTES_MAX, SCRIPT_SPARE_BYTES_MAX, SCRIPT_TIME_MAX,
     SCRIPTS_COMPILED_MAX,
 };
-use crate::protocol::Value;
-use crate::protocol::encode::RespVersion;
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::encode::RespVersion;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The chunk name of a script in error messages, as in Redis.

@@ -4,12 +4,15 @@
 //! caller's [`ScriptHost`]. A function library is a script too: its top-level code registers the functions
 //! that calls execute. That code runs again for each call, unless the library is stateless.
 
+#![forbid(unsafe_code)]
+
 mod bit;
 mod convert;
 mod function_library;
 mod json;
 mod library_helpers;
 mod library_state;
+pub mod limits;
 mod msgpack;
 mod patterns;
 mod redis_library;

@@ -3,7 +3,7 @@
 use mlua::{Lua, Table, Value};
 
 use super::{DEPTH_MAX, JsonSettings};
-use crate::lua::library_helpers::{LuaCall, WorkCounter};
+use crate::library_helpers::{LuaCall, WorkCounter};
 
 pub(super) fn decode(call: &LuaCall) -> mlua::Result<Value> {
     if call.count() != 1 {

@@ -4,9 +4,9 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value, Variadic};
 
 use super::sha1_hex;
 use super::vm::RunningScript;
-use crate::REDIS_VERSION;
 use crate::limits::SCRIPT_LOG_BYTES_MAX;
-use crate::protocol::encode::RespVersion;
+use quorate_commands::REDIS_VERSION;
+use quorate_commands::protocol::encode::RespVersion;
 
 /// [`REDIS_VERSION`] as a number with one byte per component.
 const REDIS_VERSION_NUMBER: i64 = 0x0007_0400;

@@ -10,7 +10,7 @@ use quorate_common::functions::FunctionInfo;
 use super::script::FLAGS;
 use super::vm::{ScriptFailure, check_deadline};
 use crate::limits::{LIBRARY_FUNCTIONS_MAX, SCRIPT_BYTES_MAX};
-use crate::protocol::Value;
+use quorate_commands::protocol::Value;
 
 /// The longest part of a shebang that an error quotes, in characters.
 const QUOTED_MAX: usize = 128;

@@ -249,7 +249,7 @@ fn functions_keep_no_state_between_calls() {
     let code =
         b"#!lua name=lib\nlocal n = 0 redis.register_function('Next', function() n = n + 1 return n end)";
     let library = load_library(code).unwrap();
-    let function = Some(crate::lua::CalledFunction::of(&library.functions["next"]));
+    let function = Some(crate::CalledFunction::of(&library.functions["next"]));
     let script = Arc::new(Script::parse_library(code).unwrap());
     let call = ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false, function };
     let mut vm = Vm::take(Instant::now() + LONG).unwrap();
@@ -272,7 +272,7 @@ fn call_twice(code: &str) -> ([Value; 2], bool) {
     let mut vm = Vm::take(Instant::now() + LONG).unwrap();
     vm.lua.gc_stop();
     let [first_id, first, second_id, second] = ["id", "f", "id", "f"].map(|name| {
-        let function = Some(crate::lua::CalledFunction { name: name.to_owned(), allows_oom: false });
+        let function = Some(crate::CalledFunction { name: name.to_owned(), allows_oom: false });
         let script = script.clone();
         let call =
             ScriptCall { script, keys: Vec::new(), arguments: Vec::new(), is_read_only: false, function };

@@ -12,8 +12,8 @@ use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 use super::json::format_significant;
 use super::vm::check_deadline;
 use crate::limits::SCRIPT_DEPTH_MAX;
-use crate::protocol::Value;
-use crate::protocol::encode::{RespVersion, double};
+use quorate_commands::protocol::Value;
+use quorate_commands::protocol::encode::{RespVersion, double};
 
 /// The maximum length of a number in a reply, in bytes.
 const NUMBER_BYTES_MAX: usize = 24;

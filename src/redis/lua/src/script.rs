@@ -7,7 +7,7 @@ use quorate_common::functions::FunctionInfo;
 use sha1::{Digest, Sha1};
 
 use crate::limits::SCRIPT_BYTES_MAX;
-use crate::protocol::Value;
+use quorate_commands::protocol::Value;
 
 /// The flag of a script that only reads.
 const NO_WRITES: &str = "no-writes";
