@@ -1,7 +1,7 @@
 //! `quorate import` from files and clusters: validation, `--dry-run`, `--skip-invalid`, and the outcome of a
 //! failure.
 //!
-//! Imports from a running Redis are tested by `cluster-tests/compat/migration/test_import.py`.
+//! Imports from a running Redis are tested by `cluster-tests/python/compat/migration/test_import.py`.
 
 use serde_json::json;
 

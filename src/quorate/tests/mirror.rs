@@ -1,5 +1,5 @@
-//! Two clusters that mirror each other, and mirrors to other destinations. `cluster-tests/compat/migration`
-//! has a real Redis.
+//! Two clusters that mirror each other, and mirrors to other destinations.
+//! `cluster-tests/python/compat/migration` has a real Redis.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

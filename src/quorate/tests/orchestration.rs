@@ -1,4 +1,4 @@
-//! What systemd and Kubernetes rely on. `cluster-tests/deployment` tests the same with the real ones.
+//! What systemd and Kubernetes rely on. `cluster-tests/python/deployment` tests the same with the real ones.
 
 use std::process::Command;
 

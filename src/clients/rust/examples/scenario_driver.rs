@@ -1,5 +1,5 @@
-//! Runs this client in the scenarios that all clients share. `cluster-tests/compat/packages` sends it one
-//! JSON request per line, and is also the origin that it loads from.
+//! Runs this client in the scenarios that all clients share. `cluster-tests/python/compat/packages` sends it
+//! one JSON request per line, and is also the origin that it loads from.
 
 #![expect(clippy::print_stdout, reason = "the replies are the output of this program")]
 

@@ -1,4 +1,5 @@
-//! Redis ACLs: what is particular to Quorate. Redis's own tests are in `cluster-tests/compat/redis-suite`.
+//! Redis ACLs: what is particular to Quorate. Redis's own tests are in
+//! `cluster-tests/python/compat/redis-suite`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Limits of the Redis protocol parser, the commands and the Lua VM.
+//! Limits of the Redis protocol parser and the commands.
 
 /// Largest table that `LCS` makes, in cells of 4 bytes. Filling it takes about 10 ms.
 pub const LCS_CELLS_MAX: usize = 4 << 20;

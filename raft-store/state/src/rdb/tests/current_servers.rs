@@ -1,5 +1,5 @@
-//! What Redis 8.8 and Valkey 9.1 have added to the format. `cluster-tests/compat/migration/dataset.py` wrote
-//! the files.
+//! What Redis 8.8 and Valkey 9.1 have added to the format. `cluster-tests/python/compat/migration/dataset.py`
+//! wrote the files.
 
 use super::*;
 use crate::collection::stream::StreamId;

@@ -26,4 +26,4 @@ def test_service(testbed, options, scenario):
     require_root("to create namespaces")
     binary = [shutil.which("redis-server"), "--reference"] if options.reference else [server_binary()]
     command = [*UNSHARE, sys.executable, "-m", "compat.image.scenarios", scenario.__name__, testbed.directory, *binary]
-    testbed.start("scenario", *command, cwd=ROOT / "cluster-tests").finish(None)
+    testbed.start("scenario", *command, cwd=ROOT / "cluster-tests/python").finish(None)

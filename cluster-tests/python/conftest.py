@@ -113,5 +113,5 @@ def installed():
         yield (ROOT / directory).resolve(strict=True)
         return
     with Testbed() as testbed:
-        run(ROOT / "cluster-tests/compat/packages/install", testbed.directory)
+        run(ROOT / "cluster-tests/python/compat/packages/install", testbed.directory)
         yield testbed.directory

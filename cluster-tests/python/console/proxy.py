@@ -11,7 +11,7 @@ import pathlib
 import sys
 import threading
 
-SOURCE = pathlib.Path(__file__).resolve().parents[2] / "src/http/console"
+SOURCE = pathlib.Path(__file__).resolve().parents[3] / "src/http/console"
 TYPES = {".html": "text/html; charset=utf-8", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 UNAUTHENTICATED = (
     b'{"type":"/problems/unauthenticated","title":"A token is needed","status":401,'

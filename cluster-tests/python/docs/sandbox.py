@@ -43,7 +43,7 @@ def prepare(directory, binary):
         "TMPDIR": str(directory),
         "LANG": "C.UTF-8",
         "PYTHONUNBUFFERED": "1",
-        "REPOSITORY": str(Path(__file__).resolve().parents[2]),
+        "REPOSITORY": str(Path(__file__).resolve().parents[3]),
     }
 
 

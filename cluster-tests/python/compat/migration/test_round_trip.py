@@ -45,7 +45,7 @@ def round_trip(testbed, waits_for_mirror):
     def start_application(server):
         print(f"{acknowledged()} acknowledged writes before the move to {server.name}")
         command = [sys.executable, "-m", application.__name__, progress, url_of(server)]
-        writer = testbed.start("application", *command, cwd=ROOT / "cluster-tests")
+        writer = testbed.start("application", *command, cwd=ROOT / "cluster-tests/python")
         await_writes(writer)
         return writer
 

@@ -9,7 +9,7 @@ import urllib.request
 
 from support.processes import free_port, wait_until
 
-RULES = pathlib.Path(__file__).resolve().parents[2] / "deploy/prometheus/alerts.yml"
+RULES = pathlib.Path(__file__).resolve().parents[3] / "deploy/prometheus/alerts.yml"
 # The scrape interval of deploy/prometheus/prometheus.yml, and the shortest that nodes on the same machine tolerate.
 SCRAPE_MS, SCRAPE_MS_MIN = 5000, 500
 UNITS_MS = {"s": 1000, "m": 60_000, "h": 3_600_000}

@@ -57,7 +57,7 @@ def npm_install(directory, *arguments):
 def debian_source(release, package, directory, patched=True):
     require("apt-get", "dpkg-source")
     run(
-        ROOT / "cluster-tests/compat/debian-source.sh",
+        ROOT / "cluster-tests/python/compat/debian-source.sh",
         release,
         package,
         directory,
