@@ -237,9 +237,10 @@ impl SegmentScan {
         }
         let index = &mut self.index;
         let apply = |effect| {
-            if !(mutant!(ForgetVote) && matches!(effect, Effect::Vote { .. })) {
-                index.apply(effect);
+            if mutant!(ForgetVote) && matches!(effect, Effect::Vote { .. }) {
+                return;
             }
+            index.apply(effect);
         };
         for_each_effect(segment, (at + frame.records) as u64, records, apply).map_err(|error| {
             corrupt(segment, at, format!("invalid record in a batch with a valid checksum: {error}"))

@@ -132,7 +132,8 @@ impl Writer {
 
     /// Returns the time until [`Self::sync`] is due, or `None` if everything is synced.
     pub(crate) fn sync_due_in(&self) -> Option<Duration> {
-        let since_ns = self.unsynced_since_ns.filter(|_| !mutant!(SkipDeferredSync))?;
+        mutant!(SkipDeferredSync => return None);
+        let since_ns = self.unsynced_since_ns?;
         let waited = Duration::from_nanos((self.options.clock)().saturating_sub(since_ns));
         Some(self.options.sync_within.saturating_sub(waited))
     }
@@ -158,9 +159,8 @@ impl Writer {
     /// Syncs all that was written. Returns the time that it took, in ns.
     fn sync_active_segment(&mut self) -> io::Result<u64> {
         let started = (self.options.clock)();
-        if !mutant!(FlushedBeforeFsync) {
-            self.active.file.sync_data()?;
-        }
+        mutant!(FlushedBeforeFsync => self.unsynced_since_ns = None; return Ok(0));
+        self.active.file.sync_data()?;
         self.unsynced_since_ns = None;
         Ok((self.options.clock)().saturating_sub(started))
     }

@@ -111,7 +111,8 @@ impl ProgressMonitor {
     /// Returns the voter that should lead instead of this replica, because it has been reaching a quorum far
     /// faster.
     fn faster_voter(&mut self, group: &Group, connectivity: &Connectivity) -> Option<NodeId> {
-        let leader = group.leadership.current().ok().filter(|_| !mutant!(KeepSlowLeader));
+        let leader = group.leadership.current().ok();
+        mutant!(KeepSlowLeader => let leader = None);
         let faster = leader
             .map(|_| connectivity.far_faster_than(group.node, &group.status().voters()))
             .unwrap_or_default();

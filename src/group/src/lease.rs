@@ -228,10 +228,10 @@ impl LeasePromises {
 }
 
 impl PromiseState {
-    /// Returns when the last promise ends, unless it has run out. With the seeded bug `BreakPromise` a voter
-    /// knows of no promise.
+    /// Returns when the last promise ends, unless it has run out.
     fn expires_at(&self) -> Option<Instant> {
-        self.until.filter(|until| Instant::now() < *until && !mutant!(BreakPromise))
+        mutant!(BreakPromise => return None);
+        self.until.filter(|until| Instant::now() < *until)
     }
 }
 
@@ -313,7 +313,8 @@ impl LeaseDemand {
 
     /// Returns whether this leadership, or a later one of this node, was transferred.
     pub(crate) fn is_transferred(&self, leader: LeaderId) -> bool {
-        self.state.read().transferred >= Some(leader) && !mutant!(LeaseDuringTransfer)
+        mutant!(LeaseDuringTransfer => return false);
+        self.state.read().transferred >= Some(leader)
     }
 }
 

@@ -121,7 +121,9 @@ impl Group {
         let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
             .await
             .with_context(|| format!("recovering group {id}"))?;
-        let vote_hold_off = if vote.is_some() && !mutant!(VoteAtOnce) {
+        let has_voted = vote.is_some();
+        mutant!(VoteAtOnce => let has_voted = false);
+        let vote_hold_off = if has_voted {
             VoteHoldOff::after_restart(closed_since, deps.lease())
         } else {
             VoteHoldOff::none()

@@ -1,8 +1,13 @@
 //! Mutants: seeded bugs that verify that the test suites can detect real ones.
 //!
-//! `mutant!(Name)` returns whether that bug is active, and `mutant!(Name => …)` runs the given code if it is.
-//! Without the `mutants` feature, which no released binary enables, the first is `false` and the second does
-//! nothing.
+//! A seeded bug is a failpoint: one line that a reader can skip, and that never surrounds the correct code.
+//!
+//! - `mutant!(Name => …)` runs the given code if that bug is active, typically an early return.
+//! - `mutant!(Name => let variable = …)` replaces the value of an existing variable if it is.
+//! - `mutant!(Name)` returns whether it is.
+//!
+//! Without the `mutants` feature, which no released binary enables, the first two do nothing and the last is
+//! `false`.
 //!
 //! At most one mutant is active at a time. `with` selects one for the current thread, as the simulator does
 //! for each seed. Otherwise the environment variable `QUORATE_MUTANT` selects one for the whole process.
@@ -23,6 +28,9 @@ pub use catalogue::{Mutant, UnknownMutant};
 macro_rules! mutant {
     ($name:ident) => {
         $crate::mutants::active($crate::mutants::Mutant::$name)
+    };
+    ($name:ident => let $variable:ident = $value:expr) => {
+        let $variable = if $crate::mutant!($name) { $value } else { $variable };
     };
     ($name:ident => $($bug:tt)+) => {
         if $crate::mutants::active($crate::mutants::Mutant::$name) {

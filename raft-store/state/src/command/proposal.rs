@@ -158,10 +158,11 @@ impl ReplicatedCommand for Recover {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if map.txns.has_result_of(self.id) && !mutant!(RecoverIgnoresPrepared) {
+        let now_ms = map.time_ms();
+        mutant!(RecoverIgnoresPrepared => return map.sessions.recover(self.id, now_ms));
+        if map.txns.has_result_of(self.id) {
             return Err(Rejection::Locked);
         }
-        let now_ms = map.time_ms();
         map.sessions.recover(self.id, now_ms)
     }
 }

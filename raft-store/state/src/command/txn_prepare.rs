@@ -89,9 +89,9 @@ impl ReplicatedCommand for Prepare {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        if !mutant!(AcceptLatePrepare) {
-            map.txns.check_can_commit(self.id, self.start_ms, map.time_ms())?;
-        }
+        let can_commit = map.txns.check_can_commit(self.id, self.start_ms, map.time_ms());
+        mutant!(AcceptLatePrepare => let can_commit = Ok(()));
+        can_commit?;
         // A share may have no keys. A group without slots may be about to be removed, and could then not be
         // queried.
         if map.owned().1.is_empty() {

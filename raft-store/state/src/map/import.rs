@@ -17,9 +17,8 @@ impl TtlMap {
         let locations: Vec<KeyLocation<'_>> =
             keys.iter().map(|copied| KeyLocation::of(&copied.key)).collect();
         let newest = self.check_import(keys, &locations)?;
-        if !mutant!(VersionsGoBack) {
-            self.keyspace.raise_version(newest);
-        }
+        mutant!(VersionsGoBack => let newest = 0);
+        self.keyspace.raise_version(newest);
         let mut load = BulkLoad::new(&locations);
         let mut written = 0;
         let mut skipped = 0;

@@ -179,9 +179,8 @@ impl InvalidationTable {
         }
         let version = keyspace.next_version();
         let recorded: Vec<_> = all.iter().map(|one| (one.clone(), version)).collect();
-        if !mutant!(ForgetInvalidation) {
-            self.add(slots, &recorded);
-        }
+        mutant!(ForgetInvalidation => let recorded = Vec::new());
+        self.add(slots, &recorded);
         for one in all {
             keyspace.record_bulk_change(ChangeKind::Invalidated(one.clone(), slots.clone()), version);
         }

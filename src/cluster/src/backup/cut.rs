@@ -77,7 +77,8 @@ impl GroupCut {
     }
 
     pub(super) fn has_committed(&self, id: TxnId) -> bool {
-        self.committed.contains(&JsonTxnId::from(id)) && !mutant!(BackupIgnoresPrepared)
+        mutant!(BackupIgnoresPrepared => return false);
+        self.committed.contains(&JsonTxnId::from(id))
     }
 }
 

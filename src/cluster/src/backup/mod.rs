@@ -217,7 +217,9 @@ impl Backups {
         let ids: BTreeMap<GroupId, u64> =
             metadata.groups.keys().map(|&group| (group, FrozenViews::new_id())).collect();
         let mut paused = BTreeMap::new();
-        if ids.len() > 1 && !mutant!(StaggeredCheckpoints) {
+        let must_pause = ids.len() > 1;
+        mutant!(StaggeredCheckpoints => let must_pause = false);
+        if must_pause {
             let requests = ids.iter().map(async |(&group, &id)| {
                 let request = AdminRequest::PauseLog { group, id, ms: pause.as_millis() as u64 };
                 let state: PausedGroup = self.admin.call_leader(group, &request, deadline).await?;

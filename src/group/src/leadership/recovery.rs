@@ -36,12 +36,9 @@ pub struct Recovery {
 
 impl Recovery {
     pub(crate) fn new(may_have_lost_entries: bool) -> Self {
-        let abstains = may_have_lost_entries && !mutant!(VoteAfterPowerLoss);
-        Self {
-            voting: watch::Sender::new(if abstains { Voting::Abstains } else { Voting::Normal }),
-            loss_term: AtomicU64::new(0),
-            losses: AtomicU64::new(0),
-        }
+        let voting = if may_have_lost_entries { Voting::Abstains } else { Voting::Normal };
+        mutant!(VoteAfterPowerLoss => let voting = Voting::Normal);
+        Self { voting: watch::Sender::new(voting), loss_term: AtomicU64::new(0), losses: AtomicU64::new(0) }
     }
 
     pub(crate) fn set_voting(&self, voting: Voting) {

@@ -292,7 +292,8 @@ impl Reads {
     }
 
     async fn applied(&self, index: u64) -> Result<(), ReadIndexError> {
-        if !mutant!(ReadBeforeApplied) && !self.leadership.progress.reached(index).await {
+        mutant!(ReadBeforeApplied => return Ok(()));
+        if !self.leadership.progress.reached(index).await {
             return Err(stopping());
         }
         Ok(())

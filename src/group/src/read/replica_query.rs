@@ -219,8 +219,9 @@ impl Reads {
                 ReadAttempt::NeedsTick => self.tick().await?,
                 ReadAttempt::Undecided => self.applied(next).await?,
                 ReadAttempt::Overtaken(keys) => {
+                    mutant!(StarveReaders => self.applied(next).await?; continue);
                     // Transactions that follow each other could starve the read.
-                    if ticket.is_none() && !mutant!(StarveReaders) {
+                    if ticket.is_none() {
                         ticket = self.latches.hold_back_prepares(keys);
                     }
                     self.applied(next).await?;

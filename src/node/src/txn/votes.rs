@@ -34,9 +34,8 @@ impl Votes {
     /// Records an abort without a reply. It may still be applied, so a late prepare no longer proves a
     /// commit.
     pub(super) fn record_lost_abort(&mut self, error: Error) {
-        if !mutant!(CommitAfterAbort) {
-            self.doubt.get_or_insert(error);
-        }
+        mutant!(CommitAfterAbort => return);
+        self.doubt.get_or_insert(error);
     }
 
     /// Returns whether the coordinator can abort on its own, because some participant will never be prepared.

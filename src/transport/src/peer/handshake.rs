@@ -47,7 +47,8 @@ impl From<TryGetError> for HandshakeError {
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
 pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), HandshakeError> {
-    if ours != 0 && theirs != 0 && ours != theirs && !mutant!(AcceptLostNode) {
+    mutant!(AcceptLostNode => return Ok(()));
+    if ours != 0 && theirs != 0 && ours != theirs {
         return Err(HandshakeError::Cluster { theirs, ours });
     }
     Ok(())

@@ -180,9 +180,9 @@ impl IncomingMigration {
         }
         stage_keys(keyspace, keys, locations);
         // Continue above the source's counter, so that the version of a migrated key never decreases.
-        if !mutant!(VersionsGoBack) {
-            keyspace.raise_version(*version);
-        }
+        let version_floor = *version;
+        mutant!(VersionsGoBack => let version_floor = 0);
+        keyspace.raise_version(version_floor);
         let newest = keyspace.next_version();
         for (slot, version) in removed.iter().filter(|(slot, _)| slots.contains(*slot)) {
             keyspace.record_tombstone(*slot, (*version).min(newest));

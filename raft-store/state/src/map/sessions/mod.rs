@@ -223,7 +223,8 @@ impl Sessions {
     pub(crate) fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(encoded);
         let mut sessions = Self::default();
-        while input.remaining() > 0 && !mutant!(SnapshotOmitsResults) {
+        mutant!(SnapshotOmitsResults => return Ok(sessions));
+        while input.remaining() > 0 {
             let (sender, forgotten_below, active_ms) = input.value()?;
             let mut session = Session { forgotten_below, active_ms, ..Session::default() };
             for _ in 0..input.count()? {

@@ -42,7 +42,8 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
             events: _,
         } = txn;
         put_txn_id(out, *id);
-        put_value(out, &(participants, *is_queried && !mutant!(SnapshotOmitsQueries), results));
+        mutant!(SnapshotOmitsQueries => let is_queried = &false);
+        put_value(out, &(participants, *is_queried, results));
         put_u64(out, *since_ms);
         put_varint(out, *command_bytes);
         put_varint(out, keys.len() as u64);

@@ -108,9 +108,8 @@ impl<'t> Intents<'t> {
                     match (written, scratch.deletion(key)) {
                         (Some(found), _) => Some(Intent::Put(found.to_entry())),
                         (None, Some(Deletion::Removed(version))) => Some(Intent::Delete { version }),
-                        (None, Some(Deletion::Absent)) if !mutant!(DeleteAbsentLeavesNoIntent) => {
-                            Some(Intent::DeleteAbsent)
-                        }
+                        (None, Some(Deletion::Absent)) if mutant!(DeleteAbsentLeavesNoIntent) => None,
+                        (None, Some(Deletion::Absent)) => Some(Intent::DeleteAbsent),
                         (None, _) => None,
                     }
                 }

@@ -209,7 +209,8 @@ impl GroupTxns {
     fn lock(&mut self, id: TxnId, txn: PreparedTxn) -> Vec<Key> {
         let mut newly_locked = Vec::new();
         for LockedKey { key, is_present, change, .. } in &txn.keys {
-            let is_hidden = change.is_some() && !mutant!(SeePrepared) || txn.has_flushed(key);
+            let is_hidden = change.is_some() || txn.has_flushed(key);
+            mutant!(SeePrepared => let is_hidden = txn.has_flushed(key));
             let lock = KeyLock { is_hidden, is_present: *is_present, since_ms: txn.since_ms };
             let holder = LockHolder { id, lock };
             let location = KeyLocation::of(key);
@@ -316,8 +317,8 @@ impl TtlMap {
         }
         // Keys that are only read are locked too. Otherwise they could change before the commit, and the
         // transaction would not be serializable.
-        let mut keys = intents.take_keys(self);
-        keys.retain(|locked| !mutant!(ForgetReads) || locked.change.is_some());
+        let keys = intents.take_keys(self);
+        mutant!(ForgetReads => let keys = keys.into_iter().filter(|key| key.change.is_some()).collect());
         let txn = PreparedTxn {
             participants: prepare.participants.clone(),
             since_ms: self.time_ms(),
@@ -487,9 +488,8 @@ impl Transactions {
     }
 
     fn insert_commit(&mut self, id: TxnId, participants: Vec<GroupId>, now_ms: u64) {
-        if !mutant!(ForgetDecision) {
-            self.make_mut().decide(id, Decision::Committed(now_ms, participants));
-        }
+        mutant!(ForgetDecision => return);
+        self.make_mut().decide(id, Decision::Committed(now_ms, participants));
     }
 
     /// Returns whether a transaction committed, or `None` if it is prepared. An unknown one is aborted.
@@ -665,8 +665,7 @@ impl Transactions {
     /// Returns the unfinished transactions that were prepared or committed at or before `time_ms`.
     pub(super) fn overdue(&self, time_ms: u64) -> Vec<OverdueTxn> {
         let Some(txns) = &self.shared else { return Vec::new() };
-        let prepared =
-            txns.prepared.iter().filter(|(_, txn)| txn.since_ms <= time_ms && !mutant!(TxnDeadlock));
+        let prepared = txns.prepared.iter().filter(|(_, txn)| txn.since_ms <= time_ms);
         let prepared = prepared.map(|(id, txn)| OverdueTxn::Prepared(*id, txn.participants.clone()));
         let committed = txns.decided.iter().filter_map(|(id, decision)| match decision {
             Decision::Committed(since_ms, groups) if *since_ms <= time_ms => {
@@ -675,11 +674,13 @@ impl Transactions {
             _ => None,
         });
 
+        mutant!(TxnDeadlock => return committed.collect());
         prepared.chain(committed).collect()
     }
 
     pub(super) fn key_lock(&self, at: KeyLocation<'_>) -> Option<KeyLock> {
-        self.shared.as_ref().filter(|_| !mutant!(ReleaseEarly))?.find(at)
+        mutant!(ReleaseEarly => return None);
+        self.shared.as_ref()?.find(at)
     }
 
     /// Returns whether readers of this key must wait for a transaction.
@@ -722,7 +723,8 @@ impl KeyView<'_> {
         now_ms: u64,
         is_finishing: impl Fn(TxnId) -> bool,
     ) -> bool {
-        let Some(txns) = self.txns.shared.as_ref().filter(|_| !mutant!(ReleaseEarly)) else { return false };
+        mutant!(ReleaseEarly => return false);
+        let Some(txns) = self.txns.shared.as_ref() else { return false };
         mutant!(ReadLockedSources => if command.nested().chain([command]).any(Command::may_be_too_costly) {
             return command.written_keys().any(|key| self.txns.is_locked(key));
         });

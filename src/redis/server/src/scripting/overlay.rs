@@ -653,8 +653,8 @@ impl Overlay {
         };
         let may_have_intents = self.consistency == Consistency::Local
             && node.spans_groups(watched.iter().map(|(key, _)| key))
-            && !watched.iter().all(is_applied)
-            && !mutant!(ValidateScriptOnce);
+            && !watched.iter().all(is_applied);
+        mutant!(ValidateScriptOnce => let may_have_intents = false);
         async move {
             if may_have_intents && !node.are_unchanged(watched, deadline).await? {
                 return Ok(false);
