@@ -93,6 +93,10 @@ pub const HISTORY_COPY_REPLICAS_MAX: usize = 16_384;
 /// How often a node compares the actual state of the cluster with the intended one.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long reconciliation must keep failing before a warning, and the time between such warnings. Shorter
+/// failures are normal during an election.
+pub const RECONCILE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
 /// How long a leaderless replica waits before it checks whether it is still a member of its group.
 pub const ORPHAN_CHECK_AFTER: Duration = Duration::from_secs(10);
 

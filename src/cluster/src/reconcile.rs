@@ -15,10 +15,10 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_state::command::{AssignSlots, Command, SetNamespaces};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::admin::AdminClient;
-use crate::limits::RECONCILE_INTERVAL;
+use crate::limits::{RECONCILE_INTERVAL, RECONCILE_WARNING_INTERVAL};
 use crate::membership::Membership;
 use crate::membership::address_discovery::AddressDiscovery;
 use crate::membership::bootstrap::Bootstrap;
@@ -43,11 +43,37 @@ pub(crate) struct Reconciler {
     pub(crate) reconcile_soon: Arc<Notify>,
 }
 
+/// Consecutive rounds that have failed.
+#[derive(Debug, Default)]
+struct FailureStreak {
+    next_warning_at: Option<Instant>,
+}
+
+impl FailureStreak {
+    /// Records a failed round, and returns whether a warning is due.
+    fn should_warn(&mut self, now: Instant) -> bool {
+        let warning_at = self.next_warning_at.get_or_insert(now + RECONCILE_WARNING_INTERVAL);
+        if now < *warning_at {
+            return false;
+        }
+        *warning_at = now + RECONCILE_WARNING_INTERVAL;
+        true
+    }
+}
+
 impl Reconciler {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
+        let mut streak = FailureStreak::default();
         loop {
-            self.reconcile_once().await;
+            let failures = self.reconcile_once().await;
+            if failures.is_empty() {
+                streak = FailureStreak::default();
+            } else if streak.should_warn(Instant::now()) {
+                tracing::warn!(?failures, "reconciliation keeps failing; will retry");
+            } else {
+                tracing::debug!(?failures, "reconciliation failed; will retry");
+            }
             tokio::select! {
                 _ = changed.changed() => {}
                 () = self.reconcile_soon.notified() => {}
@@ -57,15 +83,17 @@ impl Reconciler {
         }
     }
 
-    async fn reconcile_once(&self) {
+    /// Runs one round, and returns descriptions of its failures for the log.
+    async fn reconcile_once(&self) -> Vec<String> {
+        let mut failures = Vec::new();
         self.replica_gc.clear_after_power_loss().await;
         let metadata = self.metadata.get();
         if let Some(metadata) = &metadata {
             self.addresses.learn_addresses(metadata);
             self.addresses.forget_removed(metadata);
             self.migration.initialize_new_groups(metadata).await;
-            self.set_namespaces(metadata).await;
-            self.assign_slots(metadata).await;
+            failures.extend(self.set_namespaces(metadata).await);
+            failures.extend(self.assign_slots(metadata).await);
             self.migration.correct_table(metadata).await;
             self.membership.correct_replicas(metadata).await;
             self.membership.remove_abandoned_learners(metadata).await;
@@ -78,19 +106,20 @@ impl Reconciler {
         if let Some(metadata) = &metadata
             && let Err(error) = self.operations.fail_abandoned(metadata, meta.is_some()).await
         {
-            tracing::debug!(%error, "failed to mark abandoned operations; will retry");
+            failures.push(format!("marking abandoned operations: {error}"));
         }
         if let Some(meta) = meta
             && let Err(error) = self.lead_cluster(&meta).await
         {
-            tracing::debug!(%error, "reconciliation failed; will retry");
+            failures.push(format!("writing the initial metadata: {error}"));
         }
         self.replica_gc.retire_leftovers().await;
+        failures
     }
 
     /// Assigns the initial slots to each group that this node leads. From then on the groups' logs decide
-    /// ownership, and the slot table follows.
-    async fn assign_slots(&self, metadata: &ClusterMetadata) {
+    /// ownership, and the slot table follows. Returns the failures.
+    async fn assign_slots(&self, metadata: &ClusterMetadata) -> Vec<String> {
         let outdated = |group: &Arc<Group>| {
             let leads = group.leads();
             let map = group.map().read();
@@ -98,28 +127,35 @@ impl Reconciler {
             leads && map.owned().0 == 0 && map.namespaces().epochs.latest() > 0
         };
         let groups = self.storage.data_groups().filter(outdated);
-        join_all(groups.map(async |group| {
+        let failures = join_all(groups.map(async |group| {
             let slots = metadata.table().slots_of(group.id());
             let assign = Command::AssignSlots(AssignSlots { epoch: 1, slots });
             // Without a quorum the proposal would hang. It is idempotent, so the next round can repeat it.
             let assigned = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[assign]))).await;
             tracing::debug!(group = group.id(), ?assigned, "slots assigned");
+            let has_failed = !matches!(assigned, Ok(Ok(_)));
+            has_failed.then(|| format!("assigning the slots of group {}: {assigned:?}", group.id()))
         }))
         .await;
+        failures.into_iter().flatten().collect()
     }
 
-    /// Gives the groups that this node leads the changes of namespaces that they have missed.
-    async fn set_namespaces(&self, metadata: &ClusterMetadata) {
+    /// Gives the groups that this node leads the changes of namespaces that they have missed. Returns
+    /// the failures.
+    async fn set_namespaces(&self, metadata: &ClusterMetadata) -> Vec<String> {
         let epoch = metadata.namespace_epochs.latest();
         let outdated =
             |group: &Arc<Group>| group.leads() && group.map().read().namespaces().epochs.latest() < epoch;
         let groups = self.storage.data_groups().filter(outdated);
-        join_all(groups.map(async |group| {
+        let failures = join_all(groups.map(async |group| {
             let set = Command::SetNamespaces(SetNamespaces(Box::new(metadata.namespace_table())));
             let written = timeout(ADMIN_RPC_TIMEOUT, group.propose(Batch::new(&[set]))).await;
             tracing::debug!(group = group.id(), ?written, "namespaces set");
+            let has_failed = !matches!(written, Ok(Ok(_)));
+            has_failed.then(|| format!("setting the namespaces of group {}: {written:?}", group.id()))
         }))
         .await;
+        failures.into_iter().flatten().collect()
     }
 
     /// The meta leader's duties: writing the initial metadata, and updating the meta group's membership.
@@ -211,5 +247,19 @@ impl Reconciler {
         };
         tracing::info!(node = gone, ?removed, "removed node taken out of the meta group");
         self.admin.notify_removed(gone, META_GROUP).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lasting_failures_cause_one_warning_in_each_interval() {
+        let mut streak = FailureStreak::default();
+        let start = Instant::now();
+        let warnings =
+            [0, 1, 2, 3, 4].map(|step| streak.should_warn(start + RECONCILE_WARNING_INTERVAL / 2 * step));
+        assert_eq!(warnings, [false, false, true, false, true]);
     }
 }
