@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{GroupView, NodeView};
+use quorate_common::api_types::{GroupView, NodeState, NodeView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::deadline::left;
 use quorate_node::errors::nothing_written;
@@ -96,7 +96,7 @@ impl AdminClient {
         }
         while let Some(response) = probes.next().await {
             if let Ok(view) = response
-                && view.state == "active"
+                && view.state == NodeState::Active
                 && !view.leaderless.contains(&META_GROUP)
             {
                 return self.call_node(view.id, request, ADMIN_RPC_TIMEOUT).await;

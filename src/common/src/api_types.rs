@@ -338,6 +338,37 @@ pub struct PeriodView {
     pub cpu_ms: u64,
 }
 
+/// The state of a node in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeState {
+    /// Just added to the cluster. Only the response to that request has this state.
+    Admitted,
+    /// Running, and able to host replicas.
+    Active,
+    /// Running, but must host no replicas.
+    Drained,
+    /// Shutting down.
+    Stopping,
+    /// Unreachable from the responding node.
+    #[default]
+    Down,
+}
+
+impl NodeState {
+    /// Returns the name that the state has in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Admitted => "admitted",
+            Self::Active => "active",
+            Self::Drained => "drained",
+            Self::Stopping => "stopping",
+            Self::Down => "down",
+        }
+    }
+}
+
 /// The status of one node. Values that only the node can report are `None` if it is unreachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -352,7 +383,7 @@ pub struct NodeView {
     pub zone: String,
     /// `active`, `drained` (must host no replicas), `stopping`, or `down` (unreachable from the responding
     /// node).
-    pub state: String,
+    pub state: NodeState,
     /// The node's software version; empty if it is unreachable.
     pub version: String,
     /// The number of groups that the node leads.
@@ -418,19 +449,12 @@ pub struct LivenessView {
 impl NodeView {
     /// Returns whether the node is reachable, regardless of other problems.
     pub fn is_up(&self) -> bool {
-        ["active", "drained", "stopping"].contains(&self.state.as_str())
+        matches!(self.state, NodeState::Active | NodeState::Drained | NodeState::Stopping)
     }
 
     /// Returns the view of a node for which only its membership record is known.
-    pub fn from_spec(spec: NodeSpec, state: &str) -> Self {
-        Self {
-            id: spec.id,
-            http: spec.http,
-            peer: spec.peer,
-            zone: spec.zone,
-            state: state.to_owned(),
-            ..Self::default()
-        }
+    pub fn from_spec(spec: NodeSpec, state: NodeState) -> Self {
+        Self { id: spec.id, http: spec.http, peer: spec.peer, zone: spec.zone, state, ..Self::default() }
     }
 }
 

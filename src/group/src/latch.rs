@@ -386,8 +386,8 @@ impl ReplicaLatches {
 
     /// Waits until the batch's keys are neither latched nor locked by a cross-group transaction. A
     /// transaction whose `Finish` is already queued does not count. Prepares may deadlock, so the caller
-    /// limits the wait to the batch's patience. The caller keeps the tickets until it has proposed the batch,
-    /// so that later latches and prepares wait for it.
+    /// limits the wait to the batch's lock timeout. The caller keeps the tickets until it has proposed the
+    /// batch, so that later latches and prepares wait for it.
     ///
     /// # Errors
     ///

@@ -49,7 +49,7 @@ impl ReplicaStatus {
     /// openraft itself remembers the last leader indefinitely. A deposed leader may be returned for up to
     /// [`HEALTHY_WITHIN`].
     pub fn leader(&self) -> Option<NodeId> {
-        self.leadership.with_metrics(|metrics| self.live_leader(metrics))
+        self.leadership.with_metrics(|metrics| self.leader_from(metrics))
     }
 
     /// Returns the current term and its leader, alive or not, if this replica knows one.
@@ -104,9 +104,10 @@ impl ReplicaStatus {
         self.leadership.with_metrics(count)
     }
 
-    fn live_leader(&self, metrics: &GroupMetrics) -> Option<NodeId> {
+    /// Returns [`Self::leader`] for the given metrics.
+    fn leader_from(&self, metrics: &GroupMetrics) -> Option<NodeId> {
         let leader = if self.leadership.is_outdated(metrics) {
-            self.inbound.newest_leader()?
+            self.inbound.last_append_sender()?
         } else {
             led_by(metrics)?
         };
@@ -171,7 +172,7 @@ impl ReplicaStatus {
     /// that an operator has marked for removal must be gone.
     pub fn caught_up_within(&self, lag: u64) -> bool {
         let metrics = self.metrics();
-        let reported = match self.live_leader(&metrics) {
+        let reported = match self.leader_from(&metrics) {
             Some(leader) if leader == self.node => Some((metrics.vote.leader_id, metrics.local_committed)),
             Some(leader) => self.inbound.committed_by(leader),
             None => None,
@@ -200,7 +201,7 @@ impl ReplicaStatus {
         let is_stored = |leader: &NodeId| (metrics.current_term, *leader) == (stored.term, stored.node_id);
         GroupSummary {
             id: self.id,
-            leader: self.live_leader(&metrics).filter(is_stored),
+            leader: self.leader_from(&metrics).filter(is_stored),
             term: Some(stored.term),
             voters: voters_of(&metrics.membership_config).collect(),
             learners: metrics.membership_config.membership().non_write_voter_ids().collect(),

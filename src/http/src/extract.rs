@@ -15,6 +15,7 @@ use quorate_common::error::ErrorKind::{
     UnknownNamespace, UnknownNode, UnknownOperation, UnknownToken,
 };
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_node::deadline::Deadline;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
@@ -174,7 +175,7 @@ path_extractor! {
 /// A body that has not been read yet, so that a handler can refuse a request without receiving it.
 pub(crate) struct RequestBody {
     body: Option<Arc<Mutex<Body>>>,
-    deadline: Instant,
+    deadline: Deadline,
     is_json: bool,
 }
 
@@ -207,10 +208,11 @@ impl RequestBody {
 impl FromRequestParts<AppState> for RequestBody {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, ApiError> {
         let Admitted { body, deadline, .. } = Admitted::of(parts)?;
         let is_json = parts.headers.get(header::CONTENT_TYPE).is_none_or(request_body::is_json);
-        Ok(Self { body: body.clone(), deadline: *deadline, is_json })
+        let deadline = Deadline::new(*deadline, app.node.request_timeout());
+        Ok(Self { body: body.clone(), deadline, is_json })
     }
 }
 

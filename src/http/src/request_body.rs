@@ -13,7 +13,7 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::deadline::Deadline;
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::limits::{BODY_PROGRESS_BYTES, JSON_ELEMENTS_MAX};
 use crate::problem::bad_request;
@@ -22,8 +22,7 @@ const DETAIL_CHARS_MAX: usize = 200;
 
 /// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large
 /// body extends the deadline.
-pub(crate) async fn read(mut body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes> {
-    let mut deadline = Deadline::new(deadline);
+pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Deadline) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
@@ -155,8 +154,12 @@ mod tests {
         a: u8,
     }
 
-    fn far_deadline() -> Instant {
-        Instant::now() + Duration::from_secs(60)
+    fn deadline_after(timeout: Duration) -> Deadline {
+        Deadline::new(tokio::time::Instant::now() + timeout, timeout)
+    }
+
+    fn far_deadline() -> Deadline {
+        deadline_after(Duration::from_secs(60))
     }
 
     fn chunked(chunks: &'static [&'static str]) -> Body {
@@ -179,7 +182,10 @@ mod tests {
     #[tokio::test]
     async fn stalled_body_times_out() {
         let silent = Body::from_stream(stream::pending::<Result<&str, std::io::Error>>());
-        assert_eq!(read(silent, 4, Instant::now()).await.unwrap_err().kind, ErrorKind::Timeout);
+        assert_eq!(
+            read(silent, 4, deadline_after(Duration::ZERO)).await.unwrap_err().kind,
+            ErrorKind::Timeout
+        );
     }
 
     #[test]

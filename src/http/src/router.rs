@@ -21,6 +21,7 @@ use quorate_auth::Caller;
 use quorate_cluster::Starting;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_node::NameResolution;
+use quorate_node::deadline::Deadline;
 
 use crate::extract::Admitted;
 use crate::handlers::{health, routes};
@@ -97,6 +98,7 @@ impl Endpoint {
         } else if route.has_body {
             Some(Arc::new(Mutex::new(body)))
         } else {
+            let deadline = Deadline::new(deadline, app.node.request_timeout());
             // Boxing keeps the timer out of the future of every request.
             Box::pin(inputs::check_empty(route, body, deadline)).await?;
             None

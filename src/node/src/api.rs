@@ -311,8 +311,8 @@ impl Node {
     ) -> Result<(Option<Entry>, TransferCharge)> {
         let requests = &self.inner.requests;
         let mut fetched = None;
-        let entry =
-            requests.views.fetch_collection(key, version, &mut fetched, &mut Deadline::new(deadline)).await?;
+        let mut deadline = Deadline::new(deadline, self.request_timeout());
+        let entry = requests.views.fetch_collection(key, version, &mut fetched, &mut deadline).await?;
         let mut charge = requests.router.storage.transfer_charge();
         if let Some(fetched) = &mut fetched {
             std::mem::swap(&mut charge, &mut fetched.charge);

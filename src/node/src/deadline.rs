@@ -6,8 +6,6 @@ use std::time::Duration;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
-use crate::limits::REQUEST_TIMEOUT_DEFAULT;
-
 /// Returns the time until a deadline, or zero if it has passed.
 pub fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
@@ -29,18 +27,21 @@ pub fn deadline_in(timeout_ms: u64) -> Instant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
     at: Instant,
+    /// The time that [`Self::renew`] leaves for the next step.
+    timeout: Duration,
     cap: Option<Instant>,
 }
 
 impl Deadline {
-    /// Creates a deadline that can be extended without a limit.
-    pub fn new(at: Instant) -> Self {
-        Self { at, cap: None }
+    /// Creates a deadline that can be extended without a limit. For a client's request, `timeout` is the
+    /// node's `--request-timeout`.
+    pub fn new(at: Instant, timeout: Duration) -> Self {
+        Self { at, timeout, cap: None }
     }
 
-    /// Creates a deadline that is never extended beyond `cap`.
-    pub fn capped(at: Instant, cap: Instant) -> Self {
-        Self { at, cap: Some(cap) }
+    /// Returns a deadline that is never extended beyond `cap`.
+    pub fn capped(self, cap: Instant) -> Self {
+        Self { cap: Some(cap), ..self }
     }
 
     /// Returns when the request times out, unless it makes further progress.
@@ -48,10 +49,10 @@ impl Deadline {
         self.at
     }
 
-    /// Leaves at least the default request timeout for the next step. Call this when a part of a large value
+    /// Leaves at least a full timeout for the next step. Call this when a part of a large value
     /// has been transferred.
     pub fn renew(&mut self) {
-        self.extend_to(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        self.extend_to(Instant::now() + self.timeout);
     }
 
     /// Adds the time that the request has spent on its own work.
@@ -71,11 +72,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_extends_a_deadline_up_to_its_cap_and_never_shortens_it() {
         let now = Instant::now();
-        let cap = now + 2 * REQUEST_TIMEOUT_DEFAULT;
-        let mut deadline = Deadline::capped(now, cap);
+        let timeout = Duration::from_secs(7);
+        let cap = now + 2 * timeout;
+        let mut deadline = Deadline::new(now, timeout).capped(cap);
         deadline.renew();
-        assert_eq!(deadline.at(), now + REQUEST_TIMEOUT_DEFAULT);
-        deadline.exclude(5 * REQUEST_TIMEOUT_DEFAULT);
+        assert_eq!(deadline.at(), now + timeout);
+        deadline.exclude(5 * timeout);
         deadline.renew();
         assert_eq!(deadline.at(), cap);
     }

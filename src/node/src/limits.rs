@@ -140,18 +140,18 @@ pub const ROUND_BYTES_MAX: usize = 2 << 20;
 /// predecessor.
 pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
 /// How long an ordered prepare of a round waits for its keys at first.
-pub const ROUND_PATIENCE: Duration = Duration::from_millis(100);
+pub const ROUND_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a
 /// request. A round that gives up loses its place in the queues of its keys, so the second attempt should be
 /// the last.
-pub const ROUND_PATIENCE_FACTOR: u32 = 16;
+pub const ROUND_LOCK_TIMEOUT_FACTOR: u32 = 16;
 /// The requests for a key wait outside the rounds once one transaction has locked or latched it for this
 /// long.
 pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
 /// The pause before such a request joins the queue again. It is short enough to notice each new holder.
 pub const ROUND_BLOCKED_PAUSE: Duration = Duration::from_millis(20);
-/// How long rounds are screened after a request has made one fail or was screened out.
-pub const ROUND_SCREENED_FOR: Duration = Duration::from_secs(1);
+/// How long rounds are prechecked after a request has made one fail or has failed a precheck.
+pub const ROUND_PRECHECKED_FOR: Duration = Duration::from_secs(1);
 /// How often the node that runs the rounds checks that it knows a recent time of each group.
 pub const ROUND_TIMES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many failures at another node, a request joins the rounds of its own node.

@@ -48,7 +48,7 @@ impl Node {
                 responder.send(wire::encode(|out| put_value(out, &is_active)));
             }
             rpc::JOIN_ROUND => self.inner.requests.coordinator.serve_forwarded(body, responder)?,
-            rpc::SCREEN => responder.send(self.inner.requests.coordinator.serve_screen(body)?),
+            rpc::PRECHECK => responder.send(self.inner.requests.coordinator.serve_precheck(body)?),
             rpc::METADATA => {
                 responder.send(self.inner.metadata_store.serve_copy(wire::decode(body, Decoder::value)?));
             }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use hyper::Method;
+use quorate_common::api_types::NodeState;
 use quorate_common::health::HealthState;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -129,13 +130,13 @@ async fn replace(cluster: &mut Cluster, survivor: SocketAddr, dead: u64, new: u6
         let nodes = admin::cluster(survivor).await?.nodes;
         anyhow::Ok(nodes.into_iter().find(|node| node.id == id).map(|node| node.state))
     };
-    while state_of(dead).await?.as_deref() != Some("down") {
+    while state_of(dead).await? != Some(NodeState::Down) {
         sleep(POLL).await;
     }
     quorate(survivor, &["node", "remove", &dead.to_string(), "--yes"]).await?;
     cluster.discard(dead)?;
     cluster.start(new)?;
-    while state_of(new).await?.as_deref() != Some("active") {
+    while state_of(new).await? != Some(NodeState::Active) {
         sleep(POLL).await;
     }
     quorate(survivor, &["rebalance"]).await?;

@@ -213,7 +213,7 @@ impl Availability {
         let leader = leader_of(group, reports).map(|(leader, _)| leader);
         // A cached leader stays until it or its successor reports otherwise.
         if leader.is_some()
-            || self.router.known_leader(group).is_some_and(|known| reports.contains_key(&known))
+            || self.router.cached_leader(group).is_some_and(|known| reports.contains_key(&known))
         {
             self.router.cache_leader(group, leader);
         }

@@ -60,7 +60,7 @@ impl Status {
             http: self.me.http.clone(),
             peer: self.me.peer.clone(),
             zone: self.me.zone.clone(),
-            state: if self.storage.is_draining() { "stopping" } else { "active" }.into(),
+            state: if self.storage.is_draining() { NodeState::Stopping } else { NodeState::Active },
             version: quorate_node::VERSION.into(),
             leads: Some(groups.iter().filter(|group| group.leads()).count() as u32),
             replicas: Some(groups.len() as u32),
@@ -195,15 +195,15 @@ impl Status {
     }
 
     async fn view_of(&self, node: NodeId, record: &NodeRecord) -> NodeView {
-        let down = || NodeView::from_spec(record.spec(node), "down");
+        let down = || NodeView::from_spec(record.spec(node), NodeState::Down);
         let view: NodeView =
             self.admin.call_node(node, &AdminRequest::Node, VIEW_TIMEOUT).await.unwrap_or_else(|_| down());
         // Report the addresses in the metadata, which clients are redirected to. A node that moved may not
         // have published its new ones yet.
         let NodeSpec { http, peer, zone, .. } = record.spec(node);
         let is_drained = self.metadata.get().is_some_and(|metadata| metadata.drained.contains(&node))
-            && view.state == "active";
-        let state = if is_drained { "drained".to_owned() } else { view.state };
+            && view.state == NodeState::Active;
+        let state = if is_drained { NodeState::Drained } else { view.state };
         NodeView { http, peer, zone, state, seen: self.storage.transport.health(node).map(seen), ..view }
     }
 
@@ -252,7 +252,7 @@ impl Status {
         let mut groups = groups?;
         // A leader notices a failure only after some heartbeats, but a script asks about the next node at
         // once.
-        let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == "down");
+        let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == NodeState::Down);
         for view in &mut groups {
             for replica in &mut view.replicas {
                 replica.caught_up &= !is_down(replica.node);
@@ -541,8 +541,10 @@ impl Status {
         group: GroupId,
     ) -> (Option<NodeId>, Vec<NodeId>) {
         let own = self.storage.replicas.get(group).map(|replica| replica.status().summary());
-        let leader =
-            own.as_ref().and_then(|own| own.leader).or_else(|| self.requests.router.living_leader(group));
+        let leader = own
+            .as_ref()
+            .and_then(|own| own.leader)
+            .or_else(|| self.requests.router.cached_leader_if_responsive(group));
         let placed = || metadata.groups.get(&group).into_iter().flatten().copied().collect();
         let voters: Vec<NodeId> =
             own.map(|own| own.voters).filter(|voters| !voters.is_empty()).unwrap_or_else(placed);

@@ -19,7 +19,7 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use quorate_base::limits::REPLICAS_MAX;
 use quorate_base::{GroupId, NodeId};
-use quorate_common::api_types::{NodeSpec, NodeView, Operation, OperationState};
+use quorate_common::api_types::{NodeSpec, NodeState, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
@@ -557,7 +557,7 @@ impl Membership {
                 Ok(MetadataChange::Write(()))
             })
             .await?;
-        Ok(NodeView::from_spec(spec, "admitted"))
+        Ok(NodeView::from_spec(spec, NodeState::Admitted))
     }
 
     /// Moves a group's leadership to one of its voters and waits until that voter leads.

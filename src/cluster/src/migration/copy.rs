@@ -310,7 +310,8 @@ impl<'a> Destination<'a> {
         // The field deadlines of a hash travel in its chunks.
         entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
-        let mut deadline = Deadline::new(Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        // No client waits for a migration, so a short `--request-timeout` must not make it fail.
+        let mut deadline = Deadline::new(Instant::now() + REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_DEFAULT);
         let staged = self.copier.requests.writer.stage(self.group, start, writer, &mut deadline).await?;
         entry.content = Content::Staged(staged.id);
         entry.value = Bytes::new();

@@ -66,7 +66,7 @@ impl SingleNode {
     /// Registers a peer. The first one becomes the cached leader of [`REMOTE_GROUP`].
     pub(super) fn introduce(&self, node: NodeId, addr: &str) {
         self.control().storage.transport.set_peer(node, addr);
-        if self.control().requests.router.known_leader(REMOTE_GROUP).is_none() {
+        if self.control().requests.router.cached_leader(REMOTE_GROUP).is_none() {
             self.control().requests.router.cache_leader(REMOTE_GROUP, Some(node));
         }
     }

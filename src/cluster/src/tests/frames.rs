@@ -34,7 +34,7 @@ fn start(configure: fn(&mut Config)) -> (Cluster, [usize; 3]) {
         cluster.write(at, "value").unwrap();
         cluster.read(at);
     }
-    cluster.until(|nodes| nodes[outsider].node.control.requests.router.known_leader(1).is_some());
+    cluster.until(|nodes| nodes[outsider].node.control.requests.router.cached_leader(1).is_some());
     (cluster, [leader, follower, outsider])
 }
 

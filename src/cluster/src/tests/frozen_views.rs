@@ -39,7 +39,7 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
             .control
             .requests
             .views
-            .fetch_collection(&key("large"), 0, &mut fetched, &mut Deadline::new(within(LONG)))
+            .fetch_collection(&key("large"), 0, &mut fetched, &mut Deadline::new(within(LONG), LONG))
             .await
             .unwrap();
         harness::write(owner, set(vec![1; VALUE_BYTES].into(), Content::Octets)).await.unwrap();

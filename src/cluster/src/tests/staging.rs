@@ -20,7 +20,7 @@ async fn staged_value_is_written_by_one_command() {
 
     let start = StageStart::Value { bytes: 1_000 };
     let staged =
-        requests.writer.stage(group, start, writer(), &mut Deadline::new(within(LONG))).await.unwrap();
+        requests.writer.stage(group, start, writer(), &mut Deadline::new(within(LONG), LONG)).await.unwrap();
     let get = || Command::Get(Get::full(key.clone()));
     assert_eq!(harness::write(&single.node, get()).await.unwrap().reply, Reply::Found(None));
 

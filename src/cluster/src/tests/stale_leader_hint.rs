@@ -59,7 +59,7 @@ async fn wrongly_cached_leader_is_forgotten_although_no_time_is_left_to_retry() 
     for timeout in [Duration::ZERO, ROUTE_PAUSE] {
         parts.requests.router.cache_leader(1, Some(wrong));
         parts.admin.call_leader::<GroupView>(1, &request, within(timeout)).await.unwrap_err();
-        assert_ne!(parts.requests.router.known_leader(1), Some(wrong), "{timeout:?}");
+        assert_ne!(parts.requests.router.cached_leader(1), Some(wrong), "{timeout:?}");
     }
 }
 

@@ -1,8 +1,8 @@
-//! Carried clean-up: the `Finish` and `Forget` commands of cross-group transactions wait in the proposal
+//! Piggybacked clean-up: the `Finish` and `Forget` commands of cross-group transactions wait in the proposal
 //! queue for other commands, and share their log entry (`docs/design/transactions.md`).
 //!
 //! The queue is in log order, so a write need not wait for a lock whose `Finish` is queued: it is applied
-//! after that. Each remains a proposal of its own, so clean-up never waits or fails with its carrier.
+//! after that. Each remains a proposal of its own, so clean-up never waits or fails with the other commands.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +55,7 @@ impl Cleanup {
         self.queued.notified()
     }
 
-    /// Keeps clean-up from waiting for a carrier, until the result is dropped.
+    /// Keeps clean-up from waiting for another proposal, until the result is dropped.
     pub(crate) fn expedite(&self) -> watch::Receiver<()> {
         let waiter = self.waiters.subscribe();
         self.awaited.notify_waiters();

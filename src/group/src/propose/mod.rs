@@ -89,7 +89,7 @@ pub struct Batch {
     pub is_round: bool,
     /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes
     /// wait until their deadline.
-    pub patience: Option<Duration>,
+    pub lock_timeout: Option<Duration>,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
     /// The latches that the sender holds. Such a batch never waits for a key.
@@ -136,7 +136,7 @@ impl Batch {
             request_starts,
             namespaces,
             is_txn_step: batches.iter().any(|batch| batch.is_txn_step),
-            patience: batches.iter().filter_map(|batch| batch.patience).min(),
+            lock_timeout: batches.iter().filter_map(|batch| batch.lock_timeout).min(),
             encoded_here: batches.iter().all(|batch| batch.encoded_here),
             replication: batches.iter().map(|batch| batch.replication).min().unwrap_or_default(),
             ..Self::encoded(commands.into(), count as usize)
@@ -183,7 +183,7 @@ impl Batch {
             encoded_here: true,
             is_txn_step: false,
             is_round: false,
-            patience: None,
+            lock_timeout: None,
             replication: ReplicationMode::Sync,
             latch: None,
             request_starts: Vec::new(),
@@ -202,9 +202,9 @@ impl Batch {
         Self { latch, ..self }
     }
 
-    /// Sets [`Self::patience`].
-    pub fn with_patience(self, patience: Option<Duration>) -> Self {
-        Self { patience, ..self }
+    /// Sets [`Self::lock_timeout`].
+    pub fn with_lock_timeout(self, lock_timeout: Option<Duration>) -> Self {
+        Self { lock_timeout, ..self }
     }
 
     fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
@@ -415,7 +415,7 @@ impl BatchWorker {
             };
             let Some(first) = next else { return };
             if first.batch.is_cleanup() && self.received.is_empty() {
-                self.await_carrier(first.since + CLEANUP_DELAY).await;
+                self.await_other_proposal(first.since + CLEANUP_DELAY).await;
             }
             if !self.queued.fills_an_entry() {
                 self.window.gather().await;
@@ -436,7 +436,7 @@ impl BatchWorker {
     }
 
     /// Waits for a proposal that is not clean-up, unless a request waits for the clean-up.
-    async fn await_carrier(&mut self, until: Instant) {
+    async fn await_other_proposal(&mut self, until: Instant) {
         while self.received.back().is_none_or(|last| last.batch.is_cleanup()) {
             tokio::select! {
                 biased;

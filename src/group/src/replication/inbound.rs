@@ -131,7 +131,7 @@ impl Inbound {
     }
 
     /// Returns the newest leader that has sent an append.
-    pub(crate) fn newest_leader(&self) -> Option<NodeId> {
+    pub(crate) fn last_append_sender(&self) -> Option<NodeId> {
         self.last_append.lock().map(|last_append| last_append.leader.node_id)
     }
 

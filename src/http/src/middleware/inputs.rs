@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method};
 use quorate_common::error::{ErrorKind, Result};
-use tokio::time::Instant;
+use quorate_node::deadline::Deadline;
 
 use crate::limits::EMPTY_BODY_BYTES_MAX;
 use crate::problem::bad_request;
@@ -58,7 +58,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<()> {
 }
 
 /// Checks that a body has no content. Many clients send `{}` with a `POST` that has no arguments.
-pub(crate) async fn check_empty(route: &Route, body: Body, deadline: Instant) -> Result<()> {
+pub(crate) async fn check_empty(route: &Route, body: Body, deadline: Deadline) -> Result<()> {
     if ignores_inputs(route) {
         return Ok(());
     }

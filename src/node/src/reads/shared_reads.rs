@@ -234,7 +234,7 @@ impl Reader {
         {
             return None;
         }
-        let leader = self.router.known_leader(read.group).filter(|&leader| leader != self.router.id)?;
+        let leader = self.router.cached_leader(read.group).filter(|&leader| leader != self.router.id)?;
         let is_lease = read.consistency == Consistency::Lease;
         let mut query = Vec::with_capacity(64);
         rpc::put_query(&mut query, &read.query);

@@ -110,7 +110,7 @@ impl Requests {
     ) -> Vec<Result<WriteOk>> {
         let started_at = Instant::now();
         let mut segment_started_at = started_at;
-        let mut deadline = Deadline::new(deadline);
+        let mut deadline = Deadline::new(deadline, self.router.request_timeout());
         let mut results: WriteResults = writes.iter().map(|_| None).collect();
         let mut first = 0;
         let mut reply_bytes = 0;

@@ -24,7 +24,7 @@ pub(super) struct LeaderCache {
 
 impl Router {
     /// Returns the cached leader of a group.
-    pub fn known_leader(&self, group: GroupId) -> Option<NodeId> {
+    pub fn cached_leader(&self, group: GroupId) -> Option<NodeId> {
         self.leaders.all.read().get(&group).copied()
     }
 
@@ -33,7 +33,7 @@ impl Router {
     pub(crate) fn leader_of(&self, key: &Key) -> Option<(NodeId, String)> {
         let group = self.group_of(key.slot()).ok()?;
         let own = self.storage.replicas.get(group).and_then(|replica| replica.status().leader());
-        let leader = own.or_else(|| self.known_leader(group))?;
+        let leader = own.or_else(|| self.cached_leader(group))?;
         if self.is_unresponsive(leader) {
             return None;
         }
@@ -51,8 +51,8 @@ impl Router {
     }
 
     /// Returns the cached leader of a group, unless it is unresponsive.
-    pub fn living_leader(&self, group: GroupId) -> Option<NodeId> {
-        self.known_leader(group).filter(|&leader| !self.is_unresponsive(leader))
+    pub fn cached_leader_if_responsive(&self, group: GroupId) -> Option<NodeId> {
+        self.cached_leader(group).filter(|&leader| !self.is_unresponsive(leader))
     }
 
     /// Returns the probable leader: this node, the cached leader, or the one that the local replica follows.
@@ -64,7 +64,7 @@ impl Router {
         }
         let followed =
             || own?.status().leader().filter(|&leader| leader != self.id && !self.is_unresponsive(leader));
-        self.living_leader(group).or_else(followed)
+        self.cached_leader_if_responsive(group).or_else(followed)
     }
 
     /// Returns whether a node is down, or has been silent for so long that requests should wait instead of

@@ -141,7 +141,7 @@ impl Router {
                 return Err(outage_error(group, &problem));
             }
             // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
-            if !is_down && (tried > 2 || self.living_leader(group).is_none()) {
+            if !is_down && (tried > 2 || self.cached_leader_if_responsive(group).is_none()) {
                 self.pause_for_leader(group, led_by).await;
             }
         }

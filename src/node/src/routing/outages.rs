@@ -99,12 +99,13 @@ impl Router {
         }
         // A coordinator that is alive has aborted its transaction by then. The first requests that met the
         // lock are still waiting, so they learn the cause too.
-        let patience = self.with_round_trips(self.request_timeout() / 2);
-        let stalled_ms = replica.now_ms().saturating_sub(patience.as_millis() as u64);
+        let stall_timeout = self.with_round_trips(self.request_timeout() / 2);
+        let stalled_ms = replica.now_ms().saturating_sub(stall_timeout.as_millis() as u64);
         let map = replica.map().read();
         for (id, participants) in map.txns().prepared_by(stalled_ms) {
-            let is_lost =
-                |&&group: &&GroupId| group != replica.id() && self.outage_of(group) >= Some(patience / 2);
+            let is_lost = |&&group: &&GroupId| {
+                group != replica.id() && self.outage_of(group) >= Some(stall_timeout / 2)
+            };
             if let Some(&lost) = participants.iter().find(is_lost)
                 && waits_for(&map, id)
             {

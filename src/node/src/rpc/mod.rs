@@ -33,7 +33,7 @@ pub(crate) const TXN_IS_ACTIVE: Service = 22;
 /// Adds a cross-group write to the receiver's next round.
 pub(crate) const JOIN_ROUND: Service = 39;
 /// Queries the leader of a group for the requests that would make a round fail.
-pub(crate) const SCREEN: Service = 40;
+pub(crate) const PRECHECK: Service = 40;
 /// Requests the receiver's copy of the cluster metadata, if it is newer than a version.
 pub(crate) const METADATA: Service = 45;
 /// Proposes a batch at the leader of its group.
@@ -110,7 +110,7 @@ pub(crate) fn put_write(
 ) -> Bytes {
     forward(trace, |out| {
         put_value(out, &(group, timeout_ms, batch.count, batch.replication, batch.latch));
-        put_value(out, &(&batch.request_starts, &batch.tag, batch.patience, batch.is_round));
+        put_value(out, &(&batch.request_starts, &batch.tag, batch.lock_timeout, batch.is_round));
         put_value(out, &batch.namespaces.as_slice());
         put_bytes(out, &batch.commands);
     })
@@ -126,13 +126,13 @@ pub(crate) struct GroupWrite {
 
 pub(crate) fn write(input: &mut Decoder) -> Result<GroupWrite, DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
-    let (request_starts, tag, patience, is_round) = input.value()?;
+    let (request_starts, tag, lock_timeout, is_round) = input.value()?;
     let mut namespaces = UsedNamespaces::default();
     for _ in 0..input.count()? {
         let (namespace, changed_at) = input.value()?;
         namespaces.insert(namespace, changed_at);
     }
-    let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_patience(patience);
+    let mut batch = Batch::received(input.bytes()?, count).with_latch(latch).with_lock_timeout(lock_timeout);
     batch.request_starts = request_starts;
     batch.namespaces = namespaces;
     batch.tag = tag;

@@ -29,7 +29,7 @@ impl Coordinator {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<WriteOk>> {
         Box::pin(async move {
-            let optimistic = OptimisticTxn::new(self, Deadline::new(deadline));
+            let optimistic = OptimisticTxn::new(self, Deadline::new(deadline, self.router.request_timeout()));
             match command {
                 Command::Txn(txn) if self.is_divisible(txn) => {
                     self.commit(Work::Txn(txn), CommitOptions::default(), deadline).await

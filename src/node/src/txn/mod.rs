@@ -15,10 +15,10 @@ pub(crate) mod expiry_lock;
 mod forward;
 pub(crate) mod latch;
 pub(crate) mod optimistic;
+mod precheck;
 mod prepares;
 pub mod resolver;
 mod rounds;
-mod screen;
 mod shares;
 pub(crate) mod staged_writes;
 mod votes;
@@ -123,7 +123,7 @@ impl Coordinator {
     ) -> Result<WriteOk> {
         let CommitOptions { latch, delegation } = options;
         let mut forward_failures = 0;
-        let mut locking = Locking { conflicts: 0, latch, round_patience: None };
+        let mut locking = Locking { conflicts: 0, latch, round_lock_timeout: None };
         let mut id = TxnId(random::bits128());
         loop {
             let attempt = match work {
@@ -162,10 +162,9 @@ impl Coordinator {
                 Failure::Moving(group) => self.router.await_move(group, deadline).await?,
                 Failure::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
             }
+            mutant!(ReuseTxnId => continue);
             // The abort of this attempt may still be in flight, and must not affect the next one.
-            if !mutant!(ReuseTxnId) {
-                id = TxnId(random::bits128());
-            }
+            id = TxnId(random::bits128());
         }
     }
 
@@ -215,12 +214,8 @@ impl Coordinator {
         let participants = Shares::from([from, to].map(|group| (group, GroupShare::default())));
         let locking = Locking { conflicts: u32::from(from < to), ..locking };
         let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
-        let mut popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
-        Ok(WriteOk {
-            group: from,
-            time_ms: popped.time_ms,
-            reply: popped.replies.pop().unwrap_or(Reply::Done),
-        })
+        let popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
+        Ok(WriteOk { group: from, time_ms: popped.time_ms, reply: last_reply(popped.replies, from)? })
     }
 
     /// Commits a transaction of one group in a single log entry.
@@ -233,8 +228,8 @@ impl Coordinator {
     ) -> Result<WriteOk, Failure> {
         let command = share.with_results(Command::Txn(share.txn()));
         let batch = Batch::new(&[command]).with_latch(latch).with_replication(ReplicationMode::SemiSync);
-        let Replies { time_ms, mut replies } = self.writer.write_group(group, batch, deadline).await?;
-        match replies.pop().unwrap_or(Reply::Done) {
+        let Replies { time_ms, replies } = self.writer.write_group(group, batch, deadline).await?;
+        match last_reply(replies, group)? {
             Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),
             Reply::Rejected(Rejection::NotOwner) => Err(Failure::Moving(group)),
             reply => Ok(WriteOk { group, time_ms, reply }),
@@ -307,6 +302,13 @@ impl Coordinator {
     }
 }
 
+/// Returns a group's reply to its last command. A missing reply does not show that nothing was applied, so
+/// the outcome is then unknown.
+fn last_reply(mut replies: Vec<Reply>, group: GroupId) -> Result<Reply> {
+    let detail = "internal error: a group returned no reply to a transaction";
+    replies.pop().ok_or_else(|| Error::unknown(ErrorKind::Internal, detail).group(group))
+}
+
 fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {
     WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) }
 }
@@ -318,4 +320,15 @@ fn not_applied(mut error: Error) -> Error {
         error.detail = "nothing was changed, because one of the groups did not respond in time".to_owned();
     }
     nothing_written(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_reply_is_an_unknown_outcome() {
+        assert_eq!(last_reply(vec![Reply::Done], 1), Ok(Reply::Done));
+        assert_eq!(last_reply(Vec::new(), 1).unwrap_err().outcome, Some(Outcome::Unknown));
+    }
 }

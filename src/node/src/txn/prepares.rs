@@ -38,7 +38,7 @@ pub(super) struct Locking {
     /// The latches that the transaction holds. With latches, no prepare waits.
     pub(super) latch: Option<LatchId>,
     /// Set for a round: how long an ordered prepare may wait. Other transactions wait until their deadline.
-    pub(super) round_patience: Option<Duration>,
+    pub(super) round_lock_timeout: Option<Duration>,
 }
 
 /// The prepares that this node has sent, by the outcome of their attempts.
@@ -95,7 +95,8 @@ impl<'a> Prepares<'a> {
         let times = try_join_all(times).await?;
         let start_times = shares.keys().copied().zip(times).collect();
         let active = Some(coordinator.resolver.active.begin(id));
-        Ok(Self { coordinator, id, start_times, locking, deadline: Deadline::new(deadline), active })
+        let deadline = Deadline::new(deadline, coordinator.router.request_timeout());
+        Ok(Self { coordinator, id, start_times, locking, deadline, active })
     }
 
     fn participants(&self) -> Vec<GroupId> {
@@ -194,7 +195,7 @@ impl<'a> Prepares<'a> {
 
     /// Prepares one participant. `has_locks` says whether the transaction may have locked keys in others.
     async fn prepare(&self, group: GroupId, share: &GroupShare, has_locks: bool) -> Result<Replies, Failure> {
-        let is_round = self.locking.round_patience.is_some();
+        let is_round = self.locking.round_lock_timeout.is_some();
         let prepare = Command::Prepare(Prepare {
             id: self.id,
             participants: self.participants(),
@@ -204,10 +205,10 @@ impl<'a> Prepares<'a> {
         });
         let mut batch = Batch::new(&[share.with_results(prepare)]).with_latch(self.locking.latch);
         batch.is_round = is_round;
-        let mut give_up_at = Instant::now() + self.patience(has_locks);
+        let mut give_up_at = Instant::now() + self.lock_timeout(has_locks);
         let mut may_extend = self.locking.conflicts == 0 && self.locking.latch.is_none();
         loop {
-            let batch = batch.clone().with_patience(Some(left(give_up_at)));
+            let batch = batch.clone().with_lock_timeout(Some(left(give_up_at)));
             let Replies { time_ms, mut replies } =
                 match self.coordinator.writer.write_group(group, batch, self.deadline.at()).await {
                     Ok(response) => response,
@@ -237,21 +238,21 @@ impl<'a> Prepares<'a> {
     }
 
     /// Returns how long a prepare may wait for its keys.
-    fn patience(&self, has_locks: bool) -> Duration {
-        let Locking { conflicts, latch, round_patience } = self.locking;
-        let remaining = round_patience.unwrap_or_else(|| left(self.deadline.at()));
+    fn lock_timeout(&self, has_locks: bool) -> Duration {
+        let Locking { conflicts, latch, round_lock_timeout } = self.locking;
+        let remaining = round_lock_timeout.unwrap_or_else(|| left(self.deadline.at()));
         if latch.is_some() {
             Duration::ZERO
         } else if !has_locks || mutant!(TxnDeadlock) {
             remaining
         } else if conflicts == 0 {
-            let wait = if round_patience.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
+            let wait = if round_lock_timeout.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
             // This wait may be a deadlock, and pauses of a peer inflate the estimate of the round trip.
             remaining.min(self.coordinator.router.with_round_trips(wait)).min(TXN_UNORDERED_WAIT_MAX)
         } else {
             // Ordered prepares cannot deadlock with each other, but with a script that holds latches and
             // reads another key.
-            round_patience.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
+            round_lock_timeout.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
         }
     }
 

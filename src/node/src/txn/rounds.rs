@@ -27,8 +27,8 @@ use crate::WriteOk;
 use crate::deadline::left;
 use crate::errors::contention_timeout;
 use crate::limits::{
-    ROUND_BLOCKED_AFTER, ROUND_BLOCKED_PAUSE, ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_PATIENCE,
-    ROUND_PATIENCE_FACTOR, ROUND_SCREENED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
+    ROUND_BLOCKED_AFTER, ROUND_BLOCKED_PAUSE, ROUND_BYTES_MAX, ROUND_COMMANDS_MAX, ROUND_LOCK_TIMEOUT,
+    ROUND_LOCK_TIMEOUT_FACTOR, ROUND_PRECHECKED_FOR, ROUND_TIMES_CHECK_INTERVAL, ROUTE_PAUSE,
     TXN_START_TIME_AGE_MAX,
 };
 use crate::routing::wait_deadline;
@@ -45,7 +45,7 @@ struct QueueState {
     /// By the order of their arrival.
     waiting: BTreeMap<u64, Request>,
     arrivals: u64,
-    screen_until: Option<Instant>,
+    precheck_until: Option<Instant>,
     /// How long the latest round without a conflict took to commit.
     round_duration: Duration,
     /// The groups whose requests are returned at once, and the reason.
@@ -60,7 +60,7 @@ struct Request {
     join_by: Instant,
     deadline: Instant,
     /// How long its round waits for keys.
-    patience: Duration,
+    lock_timeout: Duration,
     /// The most requests that its round may have.
     round_size_max: usize,
     response: oneshot::Sender<Response>,
@@ -69,14 +69,14 @@ struct Request {
 #[derive(Debug)]
 struct Response {
     result: AttemptResult,
-    /// The request's patience, which it keeps if it joins again.
-    patience: Duration,
+    /// The request's lock timeout, which it keeps if it joins again.
+    lock_timeout: Duration,
 }
 
 impl Request {
     fn respond(self, result: AttemptResult) {
         // The receiver is gone if the request was cancelled or has timed out.
-        let _ = self.response.send(Response { result, patience: self.patience });
+        let _ = self.response.send(Response { result, lock_timeout: self.lock_timeout });
     }
 }
 
@@ -85,7 +85,7 @@ impl RoundQueue {
     /// outside them.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
-        let mut patience = ROUND_PATIENCE;
+        let mut lock_timeout = ROUND_LOCK_TIMEOUT;
         loop {
             let (response, mut responded) = oneshot::channel();
             let number = {
@@ -95,7 +95,7 @@ impl RoundQueue {
                 let shares = shares.clone();
                 let round_size_max = usize::MAX;
                 let request =
-                    Request { number, shares, join_by, deadline, patience, round_size_max, response };
+                    Request { number, shares, join_by, deadline, lock_timeout, round_size_max, response };
                 state.waiting.insert(number, request);
                 number
             };
@@ -119,7 +119,7 @@ impl RoundQueue {
                 Err(Failure::Conflict(_)) => return Err(contention_timeout().into()),
                 result => return result,
             }
-            patience = response.patience;
+            lock_timeout = response.lock_timeout;
         }
     }
 
@@ -160,8 +160,8 @@ impl RoundQueue {
         self.joined.notify_one();
     }
 
-    fn screen_next_rounds(&self) {
-        self.state.lock().screen_until = Some(Instant::now() + ROUND_SCREENED_FOR);
+    fn precheck_next_rounds(&self) {
+        self.state.lock().precheck_until = Some(Instant::now() + ROUND_PRECHECKED_FOR);
     }
 }
 
@@ -211,9 +211,9 @@ impl Coordinator {
     }
 
     async fn run_round(self: Arc<Self>, mut round: Vec<Request>) {
-        let is_screened = self.queue.state.lock().screen_until > Some(Instant::now());
-        if is_screened {
-            round = self.screen_round(round).await;
+        let is_prechecked = self.queue.state.lock().precheck_until > Some(Instant::now());
+        if is_prechecked {
+            round = self.precheck_round(round).await;
         }
         let failure = match self.commit_round(&round).await {
             Ok(replies) => return distribute(replies, round),
@@ -230,14 +230,14 @@ impl Coordinator {
             }
             Failure::Conflict(_) => {
                 for request in &mut round {
-                    request.patience = request.patience.saturating_mul(ROUND_PATIENCE_FACTOR);
+                    request.lock_timeout = request.lock_timeout.saturating_mul(ROUND_LOCK_TIMEOUT_FACTOR);
                 }
-                self.queue.screen_next_rounds();
+                self.queue.precheck_next_rounds();
                 return self.queue.put_back(round);
             }
             Failure::Error(error) if BatchFault::of(error) == BatchFault::Unknown => BatchFault::Unknown,
-            // The leaders have accepted each request of a screened round, so the cause is their sum.
-            _ if is_screened || matches!(failure, Failure::OverBudget(_)) => BatchFault::OverBudget,
+            // The leaders have accepted each request of a prechecked round, so the cause is their sum.
+            _ if is_prechecked || matches!(failure, Failure::OverBudget(_)) => BatchFault::OverBudget,
             _ => BatchFault::Refused,
         };
         let Some(size) = retry_size(round.len(), fault) else {
@@ -247,8 +247,8 @@ impl Coordinator {
             return;
         };
         if fault == BatchFault::Refused {
-            // Screening tries each request on its own, without a transaction for each.
-            self.queue.screen_next_rounds();
+            // A precheck tries each request on its own, without a transaction for each.
+            self.queue.precheck_next_rounds();
         } else {
             for request in &mut round {
                 request.round_size_max = size;
@@ -260,18 +260,19 @@ impl Coordinator {
     /// Prepares the groups in parallel, and after a conflict once more in order.
     async fn commit_round(&self, round: &[Request]) -> AttemptResult {
         let Some(first) = round.first() else { return Ok(BTreeMap::new()) };
-        let Request { mut deadline, mut join_by, mut patience, .. } = *first;
+        let Request { mut deadline, mut join_by, mut lock_timeout, .. } = *first;
         let mut shares = Shares::new();
         for request in round {
             deadline = deadline.max(request.deadline);
             join_by = join_by.min(request.join_by);
-            patience = patience.max(request.patience);
+            lock_timeout = lock_timeout.max(request.lock_timeout);
             for (&group, share) in request.shares.iter() {
                 shares.entry(group).or_default().append(share);
             }
         }
-        let patience = self.router.with_round_trips(patience.min(left(join_by)).max(ROUND_PATIENCE));
-        let mut locking = Locking { conflicts: 0, latch: None, round_patience: Some(patience) };
+        let lock_timeout =
+            self.router.with_round_trips(lock_timeout.min(left(join_by)).max(ROUND_LOCK_TIMEOUT));
+        let mut locking = Locking { conflicts: 0, latch: None, round_lock_timeout: Some(lock_timeout) };
         loop {
             let prepares =
                 Prepares::begin(self, TxnId(random::bits128()), &shares, locking, deadline).await?;
@@ -288,7 +289,7 @@ impl Coordinator {
     }
 
     /// Responds to the requests that a leader would refuse or keep waiting, and returns the others.
-    async fn screen_round(self: &Arc<Self>, round: Vec<Request>) -> Vec<Request> {
+    async fn precheck_round(self: &Arc<Self>, round: Vec<Request>) -> Vec<Request> {
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, request) in round.iter().enumerate() {
             for &group in request.shares.keys() {
@@ -296,12 +297,12 @@ impl Coordinator {
             }
         }
         // The query may overtake the `Finish` of the previous round. If the locks of a slow round counted as
-        // lasting, every screening would find some, and so prolong the screening forever.
+        // lasting, every precheck would find some, and the prechecks would never end.
         let blocked_after = ROUND_BLOCKED_AFTER + self.queue.state.lock().round_duration;
         let mut queries = Vec::new();
         for (&group, indexes) in &by_group {
             let shares = indexes.iter().map(|&index| &round[index].shares[&group]).collect();
-            queries.push(self.screen(group, shares, blocked_after));
+            queries.push(self.precheck(group, shares, blocked_after));
         }
         let mut failures = vec![None; round.len()];
         for (found, indexes) in join_all(queries).await.into_iter().zip(by_group.values()) {
@@ -315,7 +316,7 @@ impl Coordinator {
         let mut accepted = Vec::with_capacity(round.len());
         for (request, failure) in round.into_iter().zip(failures) {
             if let Some(failure) = failure {
-                self.queue.screen_next_rounds();
+                self.queue.precheck_next_rounds();
                 request.respond(Err(failure));
             } else {
                 accepted.push(request);

@@ -64,7 +64,7 @@ impl Writer {
             return self.write_alone(group, batch, deadline).await;
         };
         // Receiving and encoding the command may have used up much of the time.
-        let mut deadline = Deadline::new(deadline);
+        let mut deadline = Deadline::new(deadline, self.router.request_timeout());
         deadline.renew();
         let mut head = batch.commands.clone();
         let tail = head.split_off(bytes.min(VALUE_BYTES_CEILING));
@@ -81,7 +81,7 @@ impl Writer {
         // An `async` write has no proposal id, so a leader change would make its outcome unknown.
         let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
-            .with_patience(batch.patience)
+            .with_lock_timeout(batch.lock_timeout)
             .with_replication(batch.replication.min(ReplicationMode::SemiSync));
         apply.namespaces = batch.namespaces.clone();
         drop(batch);

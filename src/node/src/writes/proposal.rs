@@ -128,7 +128,7 @@ impl Writer {
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
             let attempt = |node| self.try_write(node, group, &batch, deadline);
             // Limit a transaction's search for a leader, because it keeps keys locked in other groups.
-            let route_by = match batch.patience {
+            let route_by = match batch.lock_timeout {
                 Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),
                 None => deadline,
             };
@@ -283,7 +283,7 @@ impl Writer {
         self.router.check_write_locks(&replica, executed)?;
         let waiting = replica.latches().await_keys(executed);
         let wait_until = wait_deadline(deadline);
-        let give_up_at = batch.patience.and_then(|patience| Instant::now().checked_add(patience));
+        let give_up_at = batch.lock_timeout.and_then(|lock_timeout| Instant::now().checked_add(lock_timeout));
         let give_up_at = give_up_at.filter(|&at| at < wait_until);
         let locked = || {
             let replies = vec![Reply::Rejected(Rejection::Locked); batch.count as usize];

@@ -11,7 +11,7 @@ use quorate_cli_io::output::{confirm, needs_confirmation};
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::plural;
 use quorate_cluster::limits::META_VOTERS_TARGET;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeView};
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
 use quorate_common::health::named;
 use quorate_util::outcome::Outcome;
 use serde_json::json;
@@ -186,7 +186,8 @@ fn leaving_nodes(
 ) -> Result<Vec<NodeId>, Failure> {
     let leaving: Vec<NodeId> =
         nodes.iter().filter(|node| !keep.contains(&node.peer)).map(|node| node.id).collect();
-    let staying = nodes.iter().filter(|node| keep.contains(&node.peer) && node.state == "active").count();
+    let staying =
+        nodes.iter().filter(|node| keep.contains(&node.peer) && node.state == NodeState::Active).count();
     if leaving.is_empty() || staying >= replication_factor {
         return Ok(leaving);
     }
@@ -318,7 +319,7 @@ mod tests {
         let node = |id: NodeId| NodeView {
             id,
             peer: format!("pod-{id}:7170"),
-            state: if id == 5 { "down" } else { "active" }.to_owned(),
+            state: if id == 5 { NodeState::Down } else { NodeState::Active },
             ..NodeView::default()
         };
         let nodes = [1, 2, 3, 4, 5].map(node);

@@ -230,7 +230,7 @@ impl RouteTable {
         let delivers = path.delivers_for > 0;
         let is_outdone =
             |ms: Option<u32>| ms.zip(preferred_ms).is_some_and(|(ms, other)| is_far_slower(Some(ms), other));
-        let patience = match (current, preferred) {
+        let reroute_after = match (current, preferred) {
             // A slow link delays every status, and a node that lacks CPU time only some.
             (Route::Direct, _) if delivers => {
                 is_outdone(path.samples.iter().min().copied()).then_some(REROUTE_AFTER)
@@ -244,10 +244,13 @@ impl RouteTable {
             (_, Route::Direct) => preferred_ms.map(|_| RETURN_TO_DIRECT_AFTER),
             _ => is_outdone(current_ms).then_some(REROUTE_AFTER),
         };
-        let patience = patience.filter(|_| preferred != current);
-        let outdone_for = if patience.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
-        let route =
-            if patience.is_some_and(|patience| outdone_for >= patience) { preferred } else { current };
+        let reroute_after = reroute_after.filter(|_| preferred != current);
+        let outdone_for = if reroute_after.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
+        let route = if reroute_after.is_some_and(|reroute_after| outdone_for >= reroute_after) {
+            preferred
+        } else {
+            current
+        };
         let round_trip_ms = self.round_trip_over(route, peer);
         let Some(path) = self.peers.get_mut(&peer) else { return };
         path.outdone_for = if route == current { outdone_for } else { 0 };

@@ -340,7 +340,7 @@ impl Mirror<'_> {
         let start = requests.writer.imported_start(own_key.namespace(), value_bytes);
         let mut staged =
             requests.writer.resume_staging(requests.router.group_of(own_key.slot())?, start, id, sequence);
-        let mut deadline = Deadline::new(deadline);
+        let mut deadline = Deadline::new(deadline, self.node.request_timeout());
         requests.writer.stage_chunks(&mut staged, &chunks, &mut deadline).await?;
         let deadline = deadline.at();
         if !chunks.last().is_some_and(|chunk| is_last(chunk)) {

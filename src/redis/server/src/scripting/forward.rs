@@ -137,7 +137,7 @@ pub(super) async fn run(
             Err(_) => return None,
         }
         // The writes may have been committed. The job may run again only if the group rules that out.
-        let mut recover_by = Deadline::capped(deadline, respond_by);
+        let mut recover_by = Deadline::new(deadline, node.request_timeout()).capped(respond_by);
         recover_by.renew();
         return recover(proposal.as_ref()?, steps.len(), recover_by.at()).await;
     }

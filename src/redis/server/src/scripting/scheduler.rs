@@ -346,7 +346,8 @@ impl ScriptScheduler {
             expiring_hashes: Vec::new(),
             runs: 0,
         };
-        let deadline = Deadline::capped(deadline, commit_by + node.request_timeout());
+        let request_timeout = node.request_timeout();
+        let deadline = Deadline::new(deadline, request_timeout).capped(commit_by + request_timeout);
         node.begin_optimistic(deadline).run(batch).await
     }
 }

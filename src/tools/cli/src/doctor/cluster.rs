@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use quorate_base::NodeId;
 use quorate_base::slot::SLOTS;
 use quorate_cli_io::text_format::format_bytes;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeView, PlacementMode};
+use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode};
 use quorate_common::config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_common::health::{GroupHealth, HealthState, named};
 
@@ -91,7 +91,7 @@ impl Check {
 }
 
 fn is_reachable(node: &&NodeView) -> bool {
-    node.state != "down"
+    node.state != NodeState::Down
 }
 
 fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
@@ -238,7 +238,7 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     let missing: Vec<NodeId> =
         group.voters.iter().copied().filter(|node| !health.caught_up.contains(node)).collect();
     let is_up = |id: &NodeId| cluster.nodes.iter().any(|node| node.id == *id && node.is_up());
-    let hosts = cluster.nodes.iter().filter(|node| node.state == "active").count();
+    let hosts = cluster.nodes.iter().filter(|node| node.state == NodeState::Active).count();
     if missing.iter().any(is_up) {
         format!(
             "wait if {} has just started; otherwise check its network and its disk",

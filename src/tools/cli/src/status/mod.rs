@@ -8,7 +8,7 @@ use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn;
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, format_usage, ids};
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView, ReplicaTransfer};
+use quorate_common::api_types::{ClusterView, GroupSummary, NodeState, NodeView, ReplicaTransfer};
 use quorate_common::health::{HealthState, HealthView, named};
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
@@ -131,8 +131,8 @@ fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
         _ if !node.diverged.is_empty() => "diverged".into(),
         (Some(_), _) => "disk full".into(),
-        (None, []) if node.state == "drained" && node.replicas > Some(0) => "draining".into(),
-        (None, []) => suspect_state(node).unwrap_or(&node.state).into(),
+        (None, []) if node.state == NodeState::Drained && node.replicas > Some(0) => "draining".into(),
+        (None, []) => suspect_state(node).unwrap_or(node.state.name()).into(),
         (None, _) => "repairing".into(),
     }
 }
@@ -141,7 +141,7 @@ fn state(node: &NodeView) -> String {
 /// consider it down yet.
 fn suspect_state(node: &NodeView) -> Option<&str> {
     let suspect = node.seen.as_ref().filter(|seen| seen.state == SUSPECT)?;
-    (node.state == "active").then_some(&suspect.state)
+    (node.state == NodeState::Active).then_some(&suspect.state)
 }
 
 fn groups(groups: &[GroupSummary]) -> String {
@@ -175,12 +175,15 @@ mod tests {
         let http = http.into();
         let peer = "127.0.0.1:7170".into();
         let zone = zone.into();
-        NodeView::from_spec(NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None }, "down")
+        NodeView::from_spec(
+            NodeSpec { id, http, peer, zone, resp: None, resp_cluster: None },
+            NodeState::Down,
+        )
     }
 
     fn active(id: u64, http: &str, zone: &str) -> NodeView {
         NodeView {
-            state: "active".into(),
+            state: NodeState::Active,
             version: "0.1.0".into(),
             leads: Some(1),
             replicas: Some(3),

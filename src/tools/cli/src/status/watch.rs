@@ -144,6 +144,8 @@ fn group(group: &GroupSummary) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_common::api_types::NodeState;
+
     use super::super::tests::cluster;
     use super::*;
 
@@ -174,7 +176,7 @@ mod tests {
         assert_eq!(lines(&before, &observed(|c| c.nodes[0].memory_bytes = Some(1))), Vec::<String>::new());
         let now = observed(|c| {
             c.epoch = 5;
-            c.nodes[1].state = "active".into();
+            c.nodes[1].state = NodeState::Active;
             c.groups[1].leader = Some(2);
             c.groups[1].term = Some(3);
             c.groups.remove(0);

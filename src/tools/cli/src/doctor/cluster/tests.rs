@@ -17,7 +17,7 @@ fn node(id: u64) -> NodeView {
         disk_bytes: Some(5 << 30),
         disk_free_bytes: Some(5 << 30),
         clock_ms: Some(1_000_000 + id),
-        ..NodeView::from_spec(spec, "active")
+        ..NodeView::from_spec(spec, NodeState::Active)
     }
 }
 
@@ -124,10 +124,10 @@ fn lock_is_reported_with_the_group_that_it_waits_for() {
 
 #[test]
 fn paused_rebalancing_is_a_problem_once_a_node_is_down() {
-    for (state, ok) in [("active", true), ("down", false)] {
+    for (state, ok) in [(NodeState::Active, true), (NodeState::Down, false)] {
         let findings = findings_after(|cluster, _| {
             cluster.rebalancing_paused = true;
-            cluster.nodes[2].state = state.into();
+            cluster.nodes[2].state = state;
         });
         assert_eq!(findings.iter().find(|finding| finding.check == "placement").unwrap().ok, ok);
     }
@@ -143,7 +143,7 @@ fn failing_or_overdue_backup_is_a_problem() {
 
 #[test]
 fn each_problem_is_detected() {
-    assert_only(&problems_after(|c, _| c.nodes[1].state = "down".into()), "nodes", "node 2 ");
+    assert_only(&problems_after(|c, _| c.nodes[1].state = NodeState::Down), "nodes", "node 2 ");
     assert_only(&problems_after(|_, g| g[1].summary.leader = None), "leaders", "group 1 ");
     assert_only(&problems_after(|_, g| g[1].summary.slots = 5), "leaders", "5 of 16384");
     assert_only(&problems_after(|_, g| g[0].replicas[2].caught_up = false), "quorum", "group 0: 2 of 3");
@@ -216,7 +216,7 @@ fn down_node_is_reported_only_once() {
             resp: None,
             resp_cluster: None,
         };
-        c.nodes[1] = NodeView::from_spec(spec(&c.nodes[1]), "down");
+        c.nodes[1] = NodeView::from_spec(spec(&c.nodes[1]), NodeState::Down);
     });
     assert_only(&found, "nodes", "node 2 ");
 }
@@ -254,7 +254,7 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
             c.nodes[0].version = "0.2.0".into();
             c.nodes[0].memory_bytes = Some(99);
             for at in 3 - down..3 {
-                c.nodes[at].state = "down".into();
+                c.nodes[at].state = NodeState::Down;
                 for group in groups.iter_mut() {
                     group.replicas[at].caught_up = false;
                 }

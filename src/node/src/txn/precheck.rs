@@ -1,4 +1,4 @@
-//! Screening: a leader reports which requests would make a round fail, without a log entry.
+//! Prechecks: a leader reports which requests would make a round fail, without a log entry.
 //!
 //! The report may be outdated when the round prepares. That costs only another abort.
 
@@ -21,7 +21,7 @@ use crate::writes::admission::check_namespace_quotas;
 impl Coordinator {
     /// Returns for each share why its group would not prepare it on its own now, if there is a reason.
     /// A locked or latched key is a reason once its holder is older than `blocked_after`.
-    pub(super) async fn screen(
+    pub(super) async fn precheck(
         &self,
         group: GroupId,
         shares: Vec<&GroupShare>,
@@ -35,13 +35,13 @@ impl Coordinator {
         let deadline = self.probe_deadline();
         let attempt = |node| async move {
             if node == self.router.id {
-                return attempt_of(self.screen_local(group, prepares, blocked_after));
+                return attempt_of(self.precheck_local(group, prepares, blocked_after));
             }
             let body = wire::encode(|out| {
                 put_value(out, &(group, prepares.len(), blocked_after));
                 put_bytes(out, &encode_commands(prepares.iter()));
             });
-            let response = self.router.call_unless_failed(node, rpc::SCREEN, body, left(deadline)).await;
+            let response = self.router.call_unless_failed(node, rpc::PRECHECK, body, left(deadline)).await;
             match response.map(|response| wire::decode(response, Decoder::value)) {
                 Ok(Ok(response)) => attempt_of(response),
                 Ok(Err(error)) => Attempt::Unavailable(error.to_string()),
@@ -52,14 +52,14 @@ impl Coordinator {
         found.unwrap_or_else(|error| vec![Some(Failure::Leaderless(group, error)); prepares.len()])
     }
 
-    pub(crate) fn serve_screen(&self, body: Bytes) -> Result<Bytes, DecodeError> {
+    pub(crate) fn serve_precheck(&self, body: Bytes) -> Result<Bytes, DecodeError> {
         let ((group, count, blocked_after), encoded) =
             wire::decode(body, |input| Ok((input.value()?, input.bytes()?)))?;
-        let found = self.screen_local(group, &decode_commands(encoded, count)?, blocked_after);
+        let found = self.precheck_local(group, &decode_commands(encoded, count)?, blocked_after);
         Ok(wire::encode(|out| put_value(out, &found)))
     }
 
-    fn screen_local(
+    fn precheck_local(
         &self,
         group: GroupId,
         prepares: &[Command],
