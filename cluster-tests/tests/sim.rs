@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use quorate_harness::short_or_full;
 use quorate_sim::plan::Plan;
 use quorate_sim::profiles::Profile;
-use quorate_sim::seed::Seed;
 use quorate_sim::seed_sweep::Sweep;
+use quorate_sim::world::seed::Seed;
 use quorate_sim::{Options, run_in_subprocess};
 
 /// Simulated seconds of fault injection per run.

@@ -12,10 +12,9 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::clock::{MS, SECOND};
-use crate::net::Link;
-pub use crate::replication_modes::DurabilityMode;
-use crate::seed::Seed;
+use crate::world::clock::{MS, SECOND};
+use crate::world::net::Link;
+use crate::world::seed::Seed;
 
 /// The default of the longest election timeout, in ms.
 const DEFAULT_ELECTION_MAX_MS: u64 = 500;
@@ -141,6 +140,19 @@ pub enum CacheLimit {
     Namespace,
     /// The memory limit of the nodes.
     Node,
+}
+
+/// The relaxed durability mode that a simulation tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DurabilityMode {
+    /// All writes are `sync`.
+    None,
+    /// All writes are `semi-sync`, and only minorities lose power, so all the usual checks apply.
+    SemiSync,
+    /// One namespace is `semi-sync`, and majorities lose power.
+    Blackout,
+    /// One namespace is `async`.
+    Async,
 }
 
 /// A sequence of faults that once exposed a bug, and that occurs with every seed.

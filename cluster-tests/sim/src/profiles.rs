@@ -5,10 +5,10 @@ use clap::ValueEnum;
 use quorate_base::limits::CHUNK_BYTES;
 use quorate_checker::history::Consistency;
 
-use crate::clock::MS;
-use crate::net::Link;
 use crate::plan::{CacheLimit, DurabilityMode, Fault, Plan, Scenario, Script};
-use crate::seed::Seed;
+use crate::world::clock::MS;
+use crate::world::net::Link;
+use crate::world::seed::Seed;
 
 /// The area that a simulation concentrates on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

@@ -13,12 +13,13 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use crate::clock::SECOND;
+use crate::checkers::liveness;
+use crate::client::request;
 use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::plan::Script;
-use crate::run::Run;
-use crate::{liveness, request};
+use crate::simulation::Simulation;
+use crate::world::clock::SECOND;
 
 /// The only data group.
 const GROUP: u32 = 1;
@@ -31,21 +32,21 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const STUCK_NS: u64 = 3 * WITHIN_NS;
 
 /// Runs the plan's script, if it has one, on machines that have just been started.
-pub(crate) fn inject(run: &mut Run) -> Result<(), Violation> {
-    match run.cluster.plan.script {
-        Some(Script::FailedLeader) => fail_leader(run),
-        Some(Script::LostCandidate) => lose_candidate(run),
-        Some(Script::StuckVoter) => remove_beside_stuck_voter(run),
+pub(crate) fn inject(sim: &mut Simulation) -> Result<(), Violation> {
+    match sim.cluster.plan.script {
+        Some(Script::FailedLeader) => fail_leader(sim),
+        Some(Script::LostCandidate) => lose_candidate(sim),
+        Some(Script::StuckVoter) => remove_beside_stuck_voter(sim),
         None => Ok(()),
     }
 }
 
-fn fail_leader(run: &mut Run) -> Result<(), Violation> {
-    run.until("the cluster serves", WITHIN_NS, |cluster| {
+fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
+    sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready()
     })?;
-    let leader = run.cluster.leader_of(GROUP).expect("every group has a leader");
-    let machine = &run.cluster.machines[&leader];
+    let leader = sim.cluster.leader_of(GROUP).expect("every group has a leader");
+    let machine = &sim.cluster.machines[&leader];
     machine.spawn(|node| async move {
         // The process exits at the end of this tick, so these requests cannot wait for a timer to start them.
         node.storage().failed().await;
@@ -62,7 +63,7 @@ fn fail_leader(run: &mut Run) -> Result<(), Violation> {
             tokio::task::yield_now().await;
         }
     });
-    if run.cluster.seed.0.is_multiple_of(2) {
+    if sim.cluster.seed.0.is_multiple_of(2) {
         machine.disk.fault_at(0, DiskFault::Fail(ErrorKind::Other));
         let write = vec![("failing".to_owned(), Input::Set { value: "v".to_owned(), ttl_ms: None })];
         machine.spawn(|node| async move { drop(request::execute(node, write, REQUEST_TIMEOUT).await) });
@@ -71,34 +72,34 @@ fn fail_leader(run: &mut Run) -> Result<(), Violation> {
         machine
             .spawn(|node| async move { drop(node.snapshot(GROUP, Instant::now() + REQUEST_TIMEOUT).await) });
     }
-    run.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
+    sim.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
 }
 
 /// Requires that the group still commits after the request. The seed decides which of the voters leads,
 /// whether the stuck one has already missed a write, and whether a voter or its whole node is to be removed.
-fn remove_beside_stuck_voter(run: &mut Run) -> Result<(), Violation> {
-    run.until("the cluster serves", WITHIN_NS, |cluster| {
+fn remove_beside_stuck_voter(sim: &mut Simulation) -> Result<(), Violation> {
+    sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready() && cluster.converged()
     })?;
-    let mut random = run.cluster.seed.stream("stuck voter");
+    let mut random = sim.cluster.seed.stream("stuck voter");
     let mut voters = [1, 2, 3];
     voters.shuffle(&mut random);
     let [stuck, removed, staying] = voters;
-    let set_sync_ns = |run: &mut Run, sync_ns| {
-        run.cluster.machines.get_mut(&stuck).expect("the profile has three nodes").sync_ns = sync_ns;
+    let set_sync_ns = |sim: &mut Simulation, sync_ns| {
+        sim.cluster.machines.get_mut(&stuck).expect("the profile has three nodes").sync_ns = sync_ns;
     };
-    let write = |run: &mut Run, value: &str| {
+    let write = |sim: &mut Simulation, value: &str| {
         let input = Input::Set { value: value.to_owned(), ttl_ms: None };
-        liveness::execute_at(run, &[staying], &["stuck".to_owned()], &input)
+        liveness::execute_at(sim, &[staying], &["stuck".to_owned()], &input)
     };
 
-    set_sync_ns(run, (STUCK_NS, STUCK_NS));
+    set_sync_ns(sim, (STUCK_NS, STUCK_NS));
     if random.random_bool(0.5) {
-        write(run, "before")?;
-        run.pass(random.random_range(0..WITHIN_NS / 2))?;
+        write(sim, "before")?;
+        sim.pass(random.random_range(0..WITHIN_NS / 2))?;
     }
     let removes_node = random.random_bool(0.5);
-    run.cluster.machines[&staying].spawn(move |node| async move {
+    sim.cluster.machines[&staying].spawn(move |node| async move {
         // The effect on the group is checked, whatever the response is.
         let _ = if removes_node {
             node.membership().remove_node(removed).await
@@ -107,26 +108,26 @@ fn remove_beside_stuck_voter(run: &mut Run) -> Result<(), Violation> {
         };
     });
     // A leader whose own disk is stuck steps down within this time.
-    run.pass(WITHIN_NS)?;
-    if write(run, "after")?.iter().any(|(_, result)| result.outcome != Outcome::Ok) {
+    sim.pass(WITHIN_NS)?;
+    if write(sim, "after")?.iter().any(|(_, result)| result.outcome != Outcome::Ok) {
         let detail = format!(
             "writes have stopped after a request to remove node {removed} while the disk of node {stuck} is \
              stuck; {}",
-            run.cluster.describe()
+            sim.cluster.describe()
         );
         return Err(Violation::new("removal-stops-writes", detail));
     }
-    let usual_ns = run.cluster.plan.sync_ns;
-    set_sync_ns(run, usual_ns);
-    run.until("the stuck voter catches up", STUCK_NS, Cluster::converged)
+    let usual_ns = sim.cluster.plan.sync_ns;
+    set_sync_ns(sim, usual_ns);
+    sim.until("the stuck voter catches up", STUCK_NS, Cluster::converged)
 }
 
-fn lose_candidate(run: &mut Run) -> Result<(), Violation> {
-    run.until("two empty replicas have voted for the third", WITHIN_NS, |cluster| {
+fn lose_candidate(sim: &mut Simulation) -> Result<(), Violation> {
+    sim.until("two empty replicas have voted for the third", WITHIN_NS, |cluster| {
         candidate(cluster).is_some()
     })?;
-    let candidate = candidate(&run.cluster).expect("the wait ends with a candidate");
-    run.nemesis.destroy(&mut run.cluster, candidate);
+    let candidate = candidate(&sim.cluster).expect("the wait ends with a candidate");
+    sim.nemesis.destroy(&mut sim.cluster, candidate);
     Ok(())
 }
 

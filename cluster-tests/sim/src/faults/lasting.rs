@@ -6,9 +6,9 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::{Nemesis, Undo};
-use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
-use crate::net::Link;
+use crate::world::clock::{MS, SECOND};
+use crate::world::net::Link;
 
 /// The minimum and maximum one-way latency of a slow link, in ns.
 const SLOW_NS: (u64, u64) = (190 * MS, 350 * MS);

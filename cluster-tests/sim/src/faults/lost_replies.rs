@@ -12,9 +12,9 @@ use tokio::time::{Duration, Instant};
 use super::admin::cancel_operations;
 use super::partition::links_of;
 use super::{Nemesis, Undo};
-use crate::clock::MS;
 use crate::cluster::Cluster;
-use crate::net::Link;
+use crate::world::clock::MS;
+use crate::world::net::Link;
 
 /// How long the sender forwards writes without receiving replies, in ns. It is too short for an election.
 const DEAF_NS: u64 = 60 * MS;

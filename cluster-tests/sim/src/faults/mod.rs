@@ -18,11 +18,11 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use crate::clock::{MS, SECOND};
 use crate::cluster::Cluster;
-use crate::net::Link;
 use crate::plan::Fault;
-use crate::seed::Seed;
+use crate::world::clock::{MS, SECOND};
+use crate::world::net::Link;
+use crate::world::seed::Seed;
 
 /// Maximum clock drift in parts per million: far worse than quartz, but well within what leases tolerate.
 const DRIFT_PPM_MAX: i64 = 20_000;

@@ -4,10 +4,10 @@ use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::Nemesis;
-use crate::clock::MS;
 use crate::cluster::Cluster;
-use crate::net::Link;
 use crate::plan::Fault;
+use crate::world::clock::MS;
+use crate::world::net::Link;
 
 impl Nemesis {
     pub(super) fn cut(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, duration_ns: u64) {

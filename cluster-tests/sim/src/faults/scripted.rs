@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::partition::links_of;
 use super::{Nemesis, Undo};
-use crate::clock::MS;
 use crate::cluster::Cluster;
-use crate::net::Link;
+use crate::world::clock::MS;
+use crate::world::net::Link;
 
 /// The minimum and maximum delay of responses, in ns.
 const LATE_NS: (u64, u64) = (20 * MS, 120 * MS);

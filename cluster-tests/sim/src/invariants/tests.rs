@@ -1,5 +1,7 @@
 //! Tests that each invariant detects a violation.
 
+use quorate_state::map::SlotSet;
+
 use super::*;
 
 fn by(term: u64, node: u64) -> Leadership {

@@ -1,0 +1,110 @@
+//! Checks that each group with a majority serves while others have none.
+
+use std::collections::BTreeSet;
+
+use quorate_checker::history::{Consistency, Input, Outcome};
+use rand::Rng;
+use rand::seq::SliceRandom;
+
+use crate::checkers::liveness;
+use crate::checkers::majority_liveness::{process_starts, stable_voters};
+use crate::client::request::key;
+use crate::cluster::Cluster;
+use crate::cluster::machine::Machine;
+use crate::outcome::Violation;
+use crate::simulation::Simulation;
+use crate::workloads::keys::operation_generator;
+use crate::world::clock::{MS, SECOND};
+
+/// The kind of this check's violations.
+const KIND: &str = "group-liveness";
+/// The request timeout, and the time to notice the failures, in ns.
+const DOWN_AFTER_NS: u64 = 7 * SECOND;
+/// The time in which the requests for a group that is down must fail, in addition to their round trips, in
+/// ns.
+const FAILS_WITHIN_NS: u64 = 100 * MS;
+
+/// Stops nodes of a healed cluster until a data group has no majority. If another still has one, every
+/// survivor must stay ready, serve that group, and refuse the requests for the lost ones at once.
+pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
+    let Some(voters) = stable_voters(&sim.cluster) else { return Ok(()) };
+    let mut random = sim.cluster.seed.stream("lost groups");
+    let mut survivors = sim.cluster.numbers(Machine::is_running);
+    survivors.shuffle(&mut random);
+    let has_majority = |voters: &BTreeSet<u64>, nodes: &[u64]| {
+        2 * nodes.iter().filter(|node| voters.contains(node)).count() > voters.len()
+    };
+    let mut victims = Vec::new();
+    while voters[1..].iter().all(|voters| has_majority(voters, &survivors)) {
+        victims.extend(survivors.pop());
+    }
+    if random.random_bool(0.3) {
+        // The meta group usually fails with this one.
+        victims.extend(survivors.pop());
+    }
+    let Some(node) = survivors.first().and_then(|node| sim.cluster.machines[node].node()) else {
+        return Ok(());
+    };
+    let (served, lost): (Vec<String>, Vec<String>) =
+        operation_generator::for_each_group(sim.cluster.plan.groups).into_iter().partition(|name| {
+            node.group_of(&key(name)).is_ok_and(|group| has_majority(&voters[group as usize], &survivors))
+        });
+    if served.is_empty() {
+        return Ok(());
+    }
+    sim.cluster.trace.event(format!("only {survivors:?} survive"));
+    for machine in sim.cluster.machines.values_mut().filter(|machine| victims.contains(&machine.number)) {
+        machine.crash(random.random_bool(0.5));
+    }
+    let before = process_starts(&sim.cluster);
+    sim.pass(DOWN_AFTER_NS)?;
+    match check_survivors(sim, &survivors, &served, &lost) {
+        // A disk error that was injected earlier has stopped a survivor too.
+        Err(violation) if violation.kind == KIND && process_starts(&sim.cluster) != before => {}
+        checked => checked?,
+    }
+    for machine in sim.cluster.machines.values_mut() {
+        machine.start();
+    }
+    sim.until("every node runs again", liveness::WITHIN_NS, Cluster::all_started)?;
+    sim.until("every node can serve again", liveness::WITHIN_NS, Cluster::all_ready)
+}
+
+fn check_survivors(
+    sim: &mut Simulation,
+    survivors: &[u64],
+    served: &[String],
+    lost: &[String],
+) -> Result<(), Violation> {
+    let mut problems = Vec::new();
+    for node in survivors {
+        for check in sim.cluster.machines[node].failing_checks().unwrap_or_default() {
+            problems.push(format!("node {node} is not ready: {check}"));
+        }
+    }
+    for input in
+        [Input::Get(Consistency::Linearizable), Input::Set { value: "survives".to_owned(), ttl_ms: None }]
+    {
+        for (node, result) in liveness::execute_at(sim, survivors, served, &input)? {
+            if result.outcome != Outcome::Ok {
+                problems.push(format!("{input:?} fails at node {node}: {}", result.error));
+            }
+        }
+        let started_ns = sim.cluster.now_ns;
+        for (node, result) in liveness::execute_at(sim, survivors, lost, &input)? {
+            if !result.error.contains("has lost its quorum") {
+                problems.push(format!(
+                    "{input:?} in a lost group at node {node}: {:?} {}",
+                    result.outcome, result.error
+                ));
+            }
+        }
+        let waited_ns = sim.cluster.now_ns - started_ns;
+        if waited_ns > FAILS_WITHIN_NS + 8 * sim.cluster.plan.round_trip_supported_ns() {
+            problems.push(format!("{input:?} waits {} ms for a lost group", waited_ns / MS));
+        }
+    }
+    problems
+        .first()
+        .map_or(Ok(()), |problem| Err(Violation::new(KIND, format!("{problem}; {}", sim.cluster.describe()))))
+}

@@ -1,0 +1,28 @@
+//! Checks the history of operations on single keys for linearizability and timely expiry.
+
+use quorate_checker::history::Operation;
+
+use crate::outcome::Violation;
+use crate::plan::{Fault, Plan};
+use crate::workloads::keys::client::EXPIRED_VALUE_RETURNED;
+
+/// Checks the clients' history. Each group has its own time, so if slots migrate, late expiry can only be
+/// checked against real time.
+pub(crate) fn check(history: &[Operation], plan: &Plan) -> Result<(), Violation> {
+    if let Some(shown) = history.iter().find(|operation| operation.error.starts_with(EXPIRED_VALUE_RETURNED))
+    {
+        return Err(Violation::new("shown-expired", quorate_checker::describe(shown)));
+    }
+    let tolerances = plan.expiry_tolerances();
+    let verdict = if plan.faults.contains(&Fault::MoveSlots) {
+        let timeless = |operation: &Operation| Operation { time_ms: None, ..operation.clone() };
+        quorate_checker::check_with_tolerances(&history.iter().map(timeless).collect::<Vec<_>>(), &tolerances)
+    } else {
+        quorate_checker::check_with_tolerances(history, &tolerances)
+    };
+    match verdict.violations.first() {
+        Some(first) => Err(Violation::new("history", format!("{:?} {verdict}", first.kind))),
+        // An undecided search is not a violation.
+        None => Ok(()),
+    }
+}

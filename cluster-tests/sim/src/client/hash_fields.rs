@@ -1,0 +1,96 @@
+//! Operations on hash fields. They are planned by the planners of the Redis commands, so the simulator
+//! proposes what the RESP server would.
+
+use bytes::Bytes;
+use quorate_base::key::DEFAULT_NAMESPACE;
+use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_checker::hash_field::{self, FieldReply};
+use quorate_checker::history::{Input, Outcome};
+use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
+use quorate_commands::planners;
+use quorate_commands::protocol::Value;
+use quorate_common::Few;
+use quorate_node::{ReadOk, WriteOk};
+use quorate_state::command::Command;
+use quorate_state::map::ValuePart;
+
+use crate::client::result::OperationResult;
+
+/// All TTLs are relative, so no plan depends on the wall clock.
+const CONTEXT: Context = Context {
+    namespace: DEFAULT_NAMESPACE,
+    databases: 1,
+    value_bytes_max: VALUE_BYTES_CEILING,
+    wall_ms: 0,
+    seed: 0,
+    caller: 0,
+};
+
+fn plan(args: Vec<String>) -> Plan {
+    let args: Vec<Bytes> = args.into_iter().map(Bytes::from).collect();
+    let command = planners::find(&args[0]).expect("the command exists");
+    command.plan(&CONTEXT, &args[1..]).expect("the arguments are valid")
+}
+
+fn plan_read_command(args: Vec<String>) -> (ValuePart, ReadReplyBuilder) {
+    let Plan::Read { mut reads, builder } = plan(args) else { unreachable!("the command reads one key") };
+    (reads.remove(0).1, builder)
+}
+
+/// Plans a read, or returns `None` if `name` is not a hash field.
+pub(crate) fn plan_read(name: &str) -> Option<(ValuePart, ReadReplyBuilder)> {
+    hash_field::command(name, &Input::default()).map(plan_read_command)
+}
+
+/// Plans `HPTTL`.
+pub(crate) fn plan_ttl_read(hash: &str, field: &str) -> (ValuePart, ReadReplyBuilder) {
+    plan_read_command(["HPTTL", hash, "FIELDS", "1", field].map(str::to_owned).to_vec())
+}
+
+/// Plans a write, or returns `None` if `name` is not a hash field.
+pub(crate) fn plan_write(name: &str, input: &Input) -> Option<(Command, WriteReplyBuilder)> {
+    let Plan::Write { mut commands, builder } = plan(hash_field::command(name, input)?) else {
+        unreachable!("the command writes one key")
+    };
+    assert_eq!(commands.len(), 1, "a write to a field is one store command");
+    Some((commands.pop()?, builder))
+}
+
+pub(crate) fn read_reply(builder: ReadReplyBuilder, found: ReadOk) -> Value {
+    builder.build(&CONTEXT, &mut [ReadResult { entry: found.entry, time_ms: found.time_ms }])
+}
+
+pub(crate) fn read_result(builder: ReadReplyBuilder, found: ReadOk) -> OperationResult {
+    let time_ms = found.time_ms;
+    let age_ms = found.staleness_ms;
+    OperationResult { age_ms, ..classify(&Input::default(), read_reply(builder, found), time_ms) }
+}
+
+pub(crate) fn write_result(input: &Input, builder: WriteReplyBuilder, written: WriteOk) -> OperationResult {
+    let WriteOk { reply, time_ms, .. } = written;
+    classify(input, builder.build(&CONTEXT, Few::from([Applied { reply, time_ms }])), time_ms)
+}
+
+pub(crate) fn field_reply(reply: &Value) -> Option<FieldReply> {
+    match reply {
+        Value::Null => Some(FieldReply::Null),
+        Value::Int(number) => Some(FieldReply::Integer(*number)),
+        Value::Bulk(value) => Some(FieldReply::Text(String::from_utf8_lossy(value).into_owned())),
+        Value::Array(replies) if replies.len() == 1 => field_reply(&replies[0]),
+        _ => None,
+    }
+}
+
+fn classify(input: &Input, reply: Value, time_ms: u64) -> OperationResult {
+    if let Value::Error(error) = reply {
+        return OperationResult::failed(error);
+    }
+    let output = field_reply(&reply).and_then(|reply| hash_field::output(input, reply));
+    assert!(output.is_some(), "unexpected reply to {input:?} on a hash field: {reply:?}");
+    OperationResult {
+        outcome: Outcome::Ok,
+        output,
+        time_ms: Some(time_ms),
+        ..OperationResult::failed(String::new())
+    }
+}

@@ -1,0 +1,42 @@
+//! What the clients do, and what each workload requires of its own results.
+//!
+//! A workload implements [`Workload`] and has a line in [`all`]. Only the [`redis`] clients are driven by the
+//! runner instead, because they run and check whole rounds before the first fault.
+
+mod eviction;
+mod final_read;
+pub(crate) mod keys;
+mod namespaces;
+mod read_through;
+pub(crate) mod redis;
+pub(crate) mod replication_modes;
+pub(crate) mod transactions;
+
+use quorate_base::key::Key;
+
+use self::keys::operation_generator;
+use self::transactions::ListNames;
+use crate::client::request::key;
+use crate::plan::Plan;
+use crate::simulation::Workload;
+use crate::world::seed::Seed;
+
+/// The workloads, in the order in which they act in each tick. Those that the plan disables send nothing.
+pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
+    vec![
+        Box::new(keys::KeyWorkload::new(seed, plan)),
+        Box::new(transactions::TxnClients::new(seed, plan)),
+        Box::new(eviction::EvictionWorkload::new(seed, plan)),
+        Box::new(replication_modes::LossWorkload::new(seed, plan)),
+        Box::new(namespaces::NamespaceWorkload::new(seed, plan)),
+        Box::new(read_through::OriginWorkload::new(seed, plan)),
+    ]
+}
+
+/// The keys whose slots the invariants watch.
+pub(crate) fn watched_keys(plan: &Plan) -> Vec<Key> {
+    let mut names = operation_generator::all(plan);
+    names.extend(operation_generator::for_each_group(plan.groups));
+    names.extend(ListNames::new(plan).until(0));
+    names.iter().map(|name| key(name)).collect()
+}

@@ -1,0 +1,210 @@
+//! What cross-group writes cost in a healthy cluster, and what they cost the other requests for their keys.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quorate_test_resp::Value;
+use tokio::time::sleep;
+
+use super::load::{Commands, Completed, Pace, SCRIPT, increments, mget, mset, multi, random_keys, sets};
+use super::{Bench, CLIENTS, POPULAR_KEYS, Prepares, REQUEST_TIMEOUT, Result};
+use crate::client::request::key;
+use crate::workloads::transactions::{log_entries, take_backup};
+use crate::world::clock::MS;
+
+/// How long a load is measured, in ns. That is about ten rounds.
+const MEASURE_NS: u64 = 80 * MS;
+const RARE_KEYS: u64 = 1_000_000;
+const KEYS_PER_REQUEST: usize = 10;
+const MANY_CLIENTS: u64 = 768;
+/// A request that waits this long has let dozens of rounds pass.
+const STARVED_AFTER: Duration = Duration::from_millis(500);
+/// With such syncs, a round holds its keys for longer than screening usually tolerates, in ns.
+const SLOW_SYNC_NS: u64 = 80 * MS;
+
+/// What a load has achieved, and what that took.
+struct Cost {
+    requests: u64,
+    per_second: u64,
+    entries: u64,
+    prepares: Prepares,
+}
+
+fn measure(bench: &mut Bench, what: &str, clients: u64, keyspace: u64, write: Commands) -> Result<Cost> {
+    let began_ns = bench.now_ns();
+    let entries_before = log_entries(&bench.sim.cluster);
+    let prepares_before = Prepares::of(&bench.sim.cluster);
+    let load = bench.start_load(&bench.nodes(), clients, Pace::Busy, move |random| {
+        write(&random_keys(random, KEYS_PER_REQUEST, keyspace))
+    });
+    bench.sim.pass(MEASURE_NS)?;
+    let what = format!("{what}, {clients} clients, {keyspace} keys");
+    let requests = bench.finish(&what, load, STARVED_AFTER)?.len() as u64;
+    Ok(Cost {
+        requests,
+        per_second: requests * 1000 * MS / (bench.now_ns() - began_ns),
+        entries: log_entries(&bench.sim.cluster) - entries_before,
+        prepares: Prepares::of(&bench.sim.cluster).since(prepares_before),
+    })
+}
+
+/// Lets the coordinator learn the leader and the time of each group, which it needs only once.
+fn warm_up(bench: &mut Bench) -> Result {
+    let request = bench.request(1, mset(&bench.key_per_group("warm")))?;
+    bench.require_success("the first MSET", &[request], REQUEST_TIMEOUT);
+    Ok(())
+}
+
+pub(super) fn popular_keys(bench: &mut Bench) -> Result {
+    warm_up(bench)?;
+    let writes: [(&str, Commands); 3] =
+        [("pipelines", sets), ("MSET", mset), ("MULTI", |keys| multi(increments(keys, 1)))];
+    for (what, write) in writes {
+        let rare = measure(bench, what, CLIENTS, RARE_KEYS, write)?;
+        let popular = measure(bench, what, CLIENTS, POPULAR_KEYS, write)?;
+        let prepares = popular.prepares;
+        bench.require(100 * prepares.aborted < 2 * prepares.total(), format!("{what}: {prepares:?}"));
+        bench.require(
+            popular.entries * rare.requests <= 2 * rare.entries * popular.requests,
+            format!(
+                "{what}: {} entries for {} requests with popular keys, and {} for {} with rare keys",
+                popular.entries, popular.requests, rare.entries, rare.requests
+            ),
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn many_clients(bench: &mut Bench) -> Result {
+    warm_up(bench)?;
+    // Few keys per request keep the simulation cheap.
+    let write: Commands = |keys| mset(&keys[..4]);
+    let few = measure(bench, "MSET", CLIENTS, POPULAR_KEYS, write)?.per_second;
+    let many = measure(bench, "MSET", MANY_CLIENTS, POPULAR_KEYS, write)?.per_second;
+    bench.require(
+        2 * many >= few,
+        format!("{many} requests a second with {MANY_CLIENTS} clients, and {few} with {CLIENTS}"),
+    );
+    Ok(())
+}
+
+pub(super) fn full_namespace(bench: &mut Bench) -> Result {
+    let quota = bench.spawn(1, |server| async move {
+        server.node.namespaces().change("7", |own| own.keys_max = Some(12)).await?;
+        Ok(())
+    });
+    bench.join("the quota is set", quota)?;
+    let select = || vec!["SELECT 7".to_owned()];
+    let filler: Vec<String> = (0..100).map(|number| format!("filler-{number}")).collect();
+    bench.request(1, [select(), mset(&filler)].concat())?;
+    let usual = measure(bench, "MSET", CLIENTS, POPULAR_KEYS, mset)?;
+
+    let node = 1 + bench.sim.cluster.seed.0 % bench.sim.cluster.plan.nodes;
+    let refused = bench.start_load(&[node], 1, Pace::Every(10 * MS), move |random| {
+        [select(), mset(&random_keys(random, KEYS_PER_REQUEST, RARE_KEYS))].concat()
+    });
+    let beside = measure(bench, "MSET beside refusals", CLIENTS, POPULAR_KEYS, mset)?;
+    let refused = bench.drain(refused)?;
+    let refusals = refused.iter().filter_map(Completed::error).filter(|error| error.starts_with("OOM"));
+    let refusals = refusals.count();
+    bench.require(
+        refusals > 0 && refusals == refused.len(),
+        format!("the quota has refused {refusals} of {} requests", refused.len()),
+    );
+    bench.require(
+        beside.prepares.total() * usual.requests <= 2 * usual.prepares.total() * beside.requests,
+        format!(
+            "{:?} for {} requests beside refusals, and {:?} for {} without",
+            beside.prepares, beside.requests, usual.prepares, usual.requests
+        ),
+    );
+    screen_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
+}
+
+/// Regression test: screening took the locks of a slow previous round for lasting ones, and so never ended.
+fn screen_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
+    for node in bench.nodes() {
+        bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);
+    }
+    bench.request(1, refused)?;
+    let load = bench.start_load(&bench.nodes(), 12, Pace::Busy, |random| mset(&random_keys(random, 6, 60)));
+    bench.sim.pass(12 * SLOW_SYNC_NS)?;
+    // A request waits for the round in progress and for its own. Each may have to wait for one other sync.
+    bench.finish("slow rounds after a refusal", load, Duration::from_nanos(5 * SLOW_SYNC_NS)).map(drop)
+}
+
+pub(super) fn round_trips(bench: &mut Bench) -> Result {
+    warm_up(bench)?;
+    for node in bench.nodes() {
+        let request = bench.request(node, mset(&bench.key_per_group(&format!("node-{node}"))))?;
+        // Three round trips are six delays, so a seventh message would reach the limit.
+        let limit = Duration::from_nanos(7 * bench.sim.cluster.plan.link.latency_ns);
+        bench.require_success(&format!("MSET at node {node}"), &[request], limit);
+    }
+    Ok(())
+}
+
+pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
+    let hot = &bench.key_per_group("hot")[..3];
+    let write = mset(hot);
+    let rounds = bench.start_load(&bench.nodes(), 6, Pace::Busy, move |_| write.clone());
+    bench.sim.pass(MEASURE_NS)?;
+    let watch = |key: &str| [vec![format!("WATCH {key}")], multi(increments(hot, 1))].concat();
+    let kinds = [
+        ("SET", sets(&hot[..1])),
+        ("INCRBY", increments(&hot[1..2], 1)),
+        ("GET", vec![format!("GET {}", hot[0])]),
+        ("MGET", mget(hot)),
+        ("a script in one group", vec![format!("EVAL {SCRIPT} 1 {}", hot[0])]),
+        ("a cross-group script", vec![format!("EVAL {SCRIPT} 2 {} {}", hot[0], hot[2])]),
+        ("WATCH of a hot key", watch(&hot[0])),
+        ("CACHE.INVALIDATE", vec!["CACHE.INVALIDATE PREFIX hot".to_owned()]),
+    ];
+    for (what, commands) in kinds {
+        run_between_rounds(bench, what, &commands)?;
+    }
+    // The rounds rightly abort a transaction that watches their keys, but not one that only writes them.
+    let watching = run_between_rounds(bench, "WATCH of an idle key", &watch("idle"))?;
+    let aborted = watching.iter().filter(|request| request.replies.last() == Some(&Value::Null)).count();
+    bench.require(aborted == 0, format!("WATCH of an idle key: {aborted} aborts"));
+    back_up_and_migrate(bench, &hot[0])?;
+    bench.finish("the rounds", rounds, STARVED_AFTER).map(drop)
+}
+
+/// Sends a request to one node after another. Concurrent ones could use each other's gaps between the rounds.
+fn run_between_rounds(bench: &mut Bench, what: &str, commands: &[String]) -> Result<Vec<Completed>> {
+    let before = Prepares::of(&bench.sim.cluster);
+    let mut requests = Vec::new();
+    for node in bench.nodes() {
+        requests.push(bench.request(node, commands.to_vec())?);
+    }
+    bench.require_success(what, &requests, STARVED_AFTER);
+    let prepares = Prepares::of(&bench.sim.cluster).since(before);
+    bench.sim.cluster.trace.event(format!("measured: {what}: meanwhile {prepares:?}"));
+    Ok(requests)
+}
+
+fn back_up_and_migrate(bench: &mut Bench, hot: &str) -> Result {
+    let began_ns = bench.now_ns();
+    let backup = bench.spawn(1, |server| async move {
+        take_backup(&server.node, REQUEST_TIMEOUT).await.context("it has failed")
+    });
+    bench.join("the backup ends", backup)?;
+    let took = Duration::from_nanos(bench.now_ns() - began_ns);
+    bench.require(took < STARVED_AFTER, format!("a backup takes {took:?}"));
+
+    let began_ns = bench.now_ns();
+    let hot = key(hot);
+    let to = bench.sim.cluster.plan.groups;
+    let migration = bench.spawn(1, |server| async move {
+        server.node.migration().move_slots((hot.slot(), hot.slot()), to).await?;
+        while server.node.group_of(&hot)? != to {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    });
+    bench.join("the slot of a hot key migrates", migration)?;
+    let took = Duration::from_nanos(bench.now_ns() - began_ns);
+    bench.require(took < STARVED_AFTER, format!("a slot migration takes {took:?}"));
+    Ok(())
+}
