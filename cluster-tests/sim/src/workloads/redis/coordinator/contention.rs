@@ -19,7 +19,7 @@ const KEYS_PER_REQUEST: usize = 10;
 const MANY_CLIENTS: u64 = 768;
 /// A request that waits this long has let dozens of rounds pass.
 const STARVED_AFTER: Duration = Duration::from_millis(500);
-/// With such syncs, a round holds its keys for longer than screening usually tolerates, in ns.
+/// With such syncs, a round holds its keys for longer than a precheck usually tolerates, in ns.
 const SLOW_SYNC_NS: u64 = 80 * MS;
 
 /// What a load has achieved, and what that took.
@@ -118,11 +118,12 @@ pub(super) fn full_namespace(bench: &mut Bench) -> Result {
             beside.prepares, beside.requests, usual.prepares, usual.requests
         ),
     );
-    screen_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
+    precheck_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
 }
 
-/// Regression test: screening took the locks of a slow previous round for lasting ones, and so never ended.
-fn screen_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
+/// Regression test: the precheck took the locks of a slow previous round for lasting ones, and so never
+/// ended.
+fn precheck_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     for node in bench.nodes() {
         bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);
     }

@@ -19,7 +19,7 @@ const ON_TIME_NS: u64 = 60 * MS;
 const RECOVERY_MAX_NS: u64 = 5 * SECOND;
 const HOT_KEY: &str = "hot";
 const SLOW_SCRIPT: Duration = Duration::from_millis(500);
-/// The duration of each script in a series. It exceeds the initial patience of a round.
+/// The duration of each script in a series. It exceeds the initial lock timeout of a round.
 const SERIES_SCRIPT: Duration = Duration::from_millis(300);
 /// The length of the coordinator's pause, in ns. It is long enough for an election.
 const PAUSE_NS: u64 = SECOND;
