@@ -140,7 +140,7 @@ class Container:
         wait_until("the server responds", lambda: self.redis(*flags, "ping", status=None) == "PONG", interval=0.3)
 
     def write(self, count, size, keys):
-        """Sets `keys` keys in turn, `count` times in total."""
+        """Sends `count` writes, which cycle through `keys` keys."""
         script = f"v=$(printf %0{size}d 0); for ((n = 0; n < {count}; n++)); do echo SET $((n % {keys})) $v; done"
         output = docker("exec", self.name, "bash", "-c", f"({script}) | redis-cli --pipe", status=None)
         assert docker("inspect", "-f", "{{.State.OOMKilled}}", self.name) == "false"
