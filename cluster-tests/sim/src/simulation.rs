@@ -1,4 +1,4 @@
-//! Steps a cluster through time, together with its faults and workloads, and checks the invariants.
+//! Steps a cluster and its faults and workloads through time, and checks the invariants.
 //!
 //! Workloads and checkers use a [`Simulation`] to wait. It knows workloads only as [`Workload`]s.
 

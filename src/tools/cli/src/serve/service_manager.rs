@@ -1,4 +1,4 @@
-//! Tells systemd when the start of a unit with `Type=notify` has finished.
+//! Notifies systemd when the start of a unit with `Type=notify` has finished.
 //!
 //! A configuration manager restarts the next node as soon as `systemctl restart` returns, so that must wait
 //! until the node is ready. But it also starts the nodes of a new or stopped cluster one after another, and
