@@ -7,9 +7,9 @@ use std::cell::Cell;
 use bytes::Bytes;
 use divan::Bencher;
 use divan::counter::ItemsCount;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_base::slot::slot_of;
 use quorate_node::slot_ring::SlotTable;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::slot::slot_of;
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Expiry, Set};
 use quorate_state::map::TtlMap;
 
@@ -127,7 +127,7 @@ mod ring {
         let next = Cell::new(0_u16);
         bencher.bench_local(|| {
             next.set(next.get().wrapping_add(7919));
-            table.group_of(next.get() % quorate_base::slot::SLOTS)
+            table.group_of(next.get() % quorate_primitives::slot::SLOTS)
         });
     }
 

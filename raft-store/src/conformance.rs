@@ -12,7 +12,7 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::vote::RaftLeaderId as _;
 use openraft::{StorageError, StorageHelper};
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{BatchBuilder, Command, Condition, Incr};
 use quorate_state::map::Lookup;
@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::*;
 
-const META_GROUP: quorate_base::GroupId = 0;
+const META_GROUP: quorate_primitives::GroupId = 0;
 
 struct Stores;
 

@@ -7,7 +7,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId as _;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_state::command::CommandBatch;
 
 use crate::types::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 use quorate_state::command::{BatchBuilder, CommandBatch};
 
 use crate::types::Membership;

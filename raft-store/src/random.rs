@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use quorate_base::simulation::world;
+use quorate_primitives::simulation::world;
 use rand_core::TryRng;
 
 /// A generator that uses the simulated world's random numbers, or a real generator outside a simulation.
@@ -43,7 +43,7 @@ impl<R: TryRng<Error = Infallible>> TryRng for Random<R> {
 mod tests {
     use std::rc::Rc;
 
-    use quorate_base::simulation::{Fixed, enter};
+    use quorate_primitives::simulation::{Fixed, enter};
     use rand_core::Rng as _;
 
     use crate::Runtime;

@@ -4,9 +4,9 @@
 use std::str::FromStr;
 use std::{fmt, io};
 
-use quorate_base::GroupId;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{BatchBuilder, Command, Txn};
 use quorate_wal::SharedLog;

@@ -1,7 +1,7 @@
 //! openraft's type configuration: the types that Quorate uses for node, term, entry and reply.
 
 use openraft::impls::leader_id_adv;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_state::command::{CommandBatch, Replies};
 
 use crate::Runtime;

@@ -11,7 +11,7 @@ use openraft::RaftLogReader;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::vote::RaftLeaderId;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
 use quorate_state::command::{AssignSlots, BatchBuilder, Command, CommandBatch};
 use quorate_state::map::SlotSet;

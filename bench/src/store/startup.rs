@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_state::command::{CommandBatch, Expiry};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

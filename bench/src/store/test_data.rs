@@ -1,7 +1,7 @@
 //! Deterministic test data: keys, values and log entries as functions of a number.
 
 use bytes::Bytes;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::command::{BatchBuilder, Command, CommandBatch, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::TtlMap;
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use quorate_base::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::limits::BATCH_COMMANDS_MAX;
 use quorate_state::command::{BatchBuilder, Command, CommandBatch};
 
 use super::latency::{histogram, record};

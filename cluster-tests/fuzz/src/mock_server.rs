@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::FLOAT_TEXT_BYTES_MAX;
 use quorate_commands::plan::{Applied, Context, KeyspaceOp, Plan, PopPlan, ReadResult};
 use quorate_commands::planners::keyspace::{matching, random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
 use quorate_node::request_types::Few;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::FLOAT_TEXT_BYTES_MAX;
 use quorate_state::command::{BatchBuilder, Command, Replies};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 

@@ -4,10 +4,10 @@
 //! random half of the possible features. A feature that is always on can mask bugs, and omitting some makes
 //! rare combinations more likely.
 
-use quorate_base::limits::CHUNK_BYTES;
 use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::failover::ROUND_TRIP_SUPPORTED_NS;
 use quorate_checker::history::Consistency;
+use quorate_primitives::limits::CHUNK_BYTES;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

@@ -2,8 +2,8 @@
 //! Swarm testing finds those too, but needs many more seeds.
 
 use clap::ValueEnum;
-use quorate_base::limits::CHUNK_BYTES;
 use quorate_checker::history::Consistency;
+use quorate_primitives::limits::CHUNK_BYTES;
 
 use crate::plan::{CacheLimit, DurabilityMode, Fault, Plan, Scenario, Script};
 use crate::world::clock::MS;

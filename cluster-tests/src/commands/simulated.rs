@@ -83,7 +83,7 @@ impl Sim {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Mutants {
     /// The mutants to run, by name or number. Default: all.
-    mutants: Vec<quorate_base::mutants::Mutant>,
+    mutants: Vec<quorate_primitives::mutants::Mutant>,
     /// Maximum number of seeds per mutant. Default: the mutant's own limit.
     #[arg(long)]
     seeds: Option<u64>,

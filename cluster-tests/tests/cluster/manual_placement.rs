@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use hyper::Method;
-use quorate_base::slot::slot_of;
 use quorate_checker::history::Outcome;
 use quorate_common::api_types::{PlacementMode, RebalanceView};
 use quorate_common::config::Config;
 use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, short_or_full, wait};
+use quorate_primitives::slot::slot_of;
 use serde_json::{Value, json};
 
 use crate::support::{

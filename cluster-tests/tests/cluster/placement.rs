@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
-use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::process::{RunOutput, run};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, binary, wait};
+use quorate_primitives::slot::SLOTS;
 
 use crate::support::{
     FAILOVER_MAX, GENEROUS_TIMEOUT, HEALED_WITHIN, every_group_takes_writes, mixed_workload, with_cluster,

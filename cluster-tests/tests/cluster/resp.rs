@@ -1,13 +1,13 @@
 //! Consistency checks for Redis clients on both RESP ports, while leaders are killed.
 
 use futures_util::future::try_join_all;
-use quorate_base::slot::SLOTS;
 use quorate_checker::history::{Input, Outcome, Output};
 use quorate_harness::client::RespClient;
 use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::list_txn_workload::ListClients;
 use quorate_harness::workload::{Kind, Protocol, Workload};
 use quorate_harness::{admin, wait};
+use quorate_primitives::slot::SLOTS;
 
 use crate::support::{FAILOVER_MAX, every_group_takes_writes, registers, with_cluster};
 

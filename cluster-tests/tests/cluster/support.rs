@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
 use hyper::Method;
-use quorate_base::slot::slot_of;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_harness::client::Client;
 use quorate_harness::cluster::{self, Cluster, NetworkMode, Options};
 use quorate_harness::process::{RunOutput, run};
 use quorate_harness::workload::{Mix, Protocol, Workload};
 use quorate_harness::{admin, binary, netns, wait};
+use quorate_primitives::slot::slot_of;
 use quorate_test_resp::{Connection, Value};
 
 /// Maximum time until writes resume after a node dies: an election, on a machine shared with all clients.

@@ -27,7 +27,7 @@ mod thread_cache;
 pub use std::alloc::System as Allocator;
 
 use parking_lot::Mutex;
-use quorate_base::blocking::runs_inline;
+use quorate_primitives::blocking::runs_inline;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub use self::pool::Allocator;

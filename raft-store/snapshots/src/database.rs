@@ -31,8 +31,8 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use quorate_base::blocking::cores;
-use quorate_base::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
+use quorate_primitives::blocking::cores;
+use quorate_primitives::limits::{SNAPSHOT_CACHE_BYTES, SNAPSHOT_READERS_MAX};
 
 /// The number of values in one leaf, sled's unit of reading and writing. It is small because the values are
 /// large.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 #[cfg(any(test, feature = "simulation"))]
 use parking_lot::Mutex;
-use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
+use quorate_primitives::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
 use crate::Result;
 use crate::database::Database;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::{fmt, io};
 
-use quorate_base::GroupId;
-use quorate_base::codec::DecodeError;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::DecodeError;
 use quorate_state::snapshot::InvalidSnapshot;
 
 use crate::SnapshotId;

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::power_loss::Power;
+use quorate_primitives::power_loss::Power;
 #[cfg(any(test, feature = "simulation"))]
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 use crate::Result;
 #[cfg(any(test, feature = "simulation"))]

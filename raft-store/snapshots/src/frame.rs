@@ -9,9 +9,9 @@
 //! covers all pieces.
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{Decoder, put_u32, put_u64};
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{Decoder, put_u32, put_u64};
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
 use crate::error::{CorruptReason, SnapshotError};
 use crate::snapshot::SnapshotMetadata;

@@ -46,8 +46,8 @@ pub use error::{CorruptReason, SnapshotError};
 use frame::StoreChange;
 pub use limits::{SnapshotLimits, disk_bytes_for};
 use parking_lot::Mutex;
-use quorate_base::GroupId;
-use quorate_base::limits::SNAPSHOT_VOLUMES_OPEN;
+use quorate_primitives::GroupId;
+use quorate_primitives::limits::SNAPSHOT_VOLUMES_OPEN;
 pub use snapshot::{LastIncluded, SnapshotMetadata, SnapshotWriter, StoredSnapshot};
 use volume::Volume;
 

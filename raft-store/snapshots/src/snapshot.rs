@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_u64};
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_option, put_u64};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SNAPSHOT_READ_BUFFER_BYTES_MIN,
     SNAPSHOT_READ_BUFFER_DIVISOR,
 };

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::database::Database;
 use crate::disk::SnapshotDisk;

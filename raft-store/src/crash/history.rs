@@ -7,9 +7,9 @@ use bytes::Bytes;
 use openraft::storage::{RaftSnapshotBuilder as _, RaftStateMachine as _};
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
-use quorate_base::GroupId;
-use quorate_base::key::Key;
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
+use quorate_primitives::power_loss::TestRng;
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{
     AssignSlots, BatchBuilder, Command, Condition, Content, Delete, Expiry, Incr, Set,

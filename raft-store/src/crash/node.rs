@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::power_loss::{Power, TestRng};
+use quorate_primitives::power_loss::{Power, TestRng};
 use quorate_snapshots::SnapshotStore;
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_wal::testing::FaultyDisk;

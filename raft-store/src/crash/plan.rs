@@ -1,6 +1,6 @@
 //! Random test plans: sequences of steps for a node's replicas, generated from a seed.
 
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 /// One step for one group, as openraft or the node would perform it. A step that does not fit the group's
 /// state does nothing.

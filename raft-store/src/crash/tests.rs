@@ -3,7 +3,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use quorate_base::power_loss::{Power, TestRng};
+use quorate_primitives::power_loss::{Power, TestRng};
 
 use super::history::History;
 use super::node::{Machine, Node};

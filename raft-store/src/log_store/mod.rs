@@ -17,8 +17,8 @@ use futures_util::stream::{self, Stream, StreamExt as _, TryStreamExt as _};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::vote::RaftLeaderId as _;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder};
 use quorate_state::command::CommandBatch;
 use quorate_wal::{EntryId, LogBounds, LogEntry, SharedLog};
 use tokio::sync::watch;
@@ -146,7 +146,7 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         );
         let mut bytes = Vec::new();
         put_vote(&mut bytes, vote);
-        quorate_base::mutant!(ConfirmAfterVote => if !vote.committed {
+        quorate_primitives::mutant!(ConfirmAfterVote => if !vote.committed {
             return self.log.save_vote(self.group, bytes.into()).await;
         });
         self.published.publish_vote(vote.leader_id);

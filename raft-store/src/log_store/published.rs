@@ -36,7 +36,7 @@ impl PublishedState {
     /// Ends the publication. This must precede the opening of another instance of the replica, whose votes
     /// are not published here.
     pub fn withdraw(&self) {
-        quorate_base::mutant!(ConfirmWhileClosed => return);
+        quorate_primitives::mutant!(ConfirmWhileClosed => return);
         self.0.lock().is_withdrawn = true;
     }
 
@@ -45,7 +45,7 @@ impl PublishedState {
     }
 
     pub(super) fn publish_membership(&self, entry: LogId) {
-        quorate_base::mutant!(ConfirmWithOldVoters => return);
+        quorate_primitives::mutant!(ConfirmWithOldVoters => return);
         self.0.lock().membership = Some(entry);
     }
 }

@@ -10,7 +10,7 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 use parking_lot::Mutex;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
 use quorate_wal::WalOptions;
 use tempfile::TempDir;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
-use quorate_base::limits::{COPIED_BYTES_PER_COMMAND, COPY_WAIT_MS_MAX, COPY_WAIT_POLL_MS};
+use quorate_primitives::limits::{COPIED_BYTES_PER_COMMAND, COPY_WAIT_MS_MAX, COPY_WAIT_POLL_MS};
 
 use crate::types::TypeConfig;
 

@@ -4,10 +4,10 @@ use std::io;
 use std::time::Duration;
 
 use openraft::type_config::TypeConfigExt as _;
-use quorate_base::GroupId;
-use quorate_base::blocking::cores;
-use quorate_base::key::Key;
-use quorate_base::limits::SNAPSHOT_INSTALL_TRIES_MAX;
+use quorate_primitives::GroupId;
+use quorate_primitives::blocking::cores;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::SNAPSHOT_INSTALL_TRIES_MAX;
 use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
 use quorate_state::map::{FrozenMap, TtlMap};
 use quorate_state::snapshot;

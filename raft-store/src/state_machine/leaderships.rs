@@ -2,7 +2,7 @@
 //! is purged, so that a replica can check whether a snapshot continues its own history
 //! (`docs/design/recovery.md`).
 
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 use crate::messages::{log_id, put_log_id};
 use crate::types::LogId;

@@ -71,7 +71,7 @@ impl GroupStateMachine {
         let (new, map) = oneshot::channel();
         // This may replace the map of an earlier install that failed or that openraft ignored.
         let unused = self.pending_install.replace(PendingInstall { meta, leaderships, after, map });
-        quorate_base::blocking::free(unused);
+        quorate_primitives::blocking::free(unused);
         let mut current = self.map.write();
         self.applied.send_replace(None);
         let old = std::mem::take(&mut *current);

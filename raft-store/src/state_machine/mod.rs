@@ -38,12 +38,12 @@ use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use panics::catch_apply_panic;
 use parking_lot::RwLock;
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     FREED_AT_ONCE_BYTES, FREED_FOR_REUSE_BYTES, LONG_ENTRY_BYTES, LONG_ENTRY_COMMANDS, LONG_ENTRY_WORK_BYTES,
     REPLAY_BATCH_BYTES, SNAPSHOT_MEMORY_RATIO,
 };
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::{GroupId, mutant};
 use quorate_snapshots::{SnapshotStore, StoredSnapshot};
 use quorate_state::command::{Command, CommandBatch, Replies};
 use quorate_state::map::{ChangeRecord, Dropped, KeyEvent, TtlMap};
@@ -269,12 +269,12 @@ impl GroupStateMachine {
         }
         // Freeing millions of entries or elements takes a while, so no task waits for it.
         match dropped {
-            Some(mut dropped) if dropped.has_slots() => quorate_base::blocking::spawn(move || {
+            Some(mut dropped) if dropped.has_slots() => quorate_primitives::blocking::spawn(move || {
                 if !moved_slots || dropped.free(FREED_FOR_REUSE_BYTES) {
                     free(dropped);
                 }
             }),
-            Some(values) => quorate_base::blocking::free(values),
+            Some(values) => quorate_primitives::blocking::free(values),
             None => {}
         }
         replies.map_err(|error| self.corrupt(format_args!("entry {log_id} does not decode: {error}")))
@@ -319,7 +319,7 @@ impl GroupStateMachine {
         let map = blocking(move || install::load(&snapshot, readers, &exempt)).await?;
         let old = self.replace(map, meta, leaderships);
         // Freeing millions of entries takes a while, so no task waits for it.
-        quorate_base::blocking::spawn(move || free(old.into_dropped()));
+        quorate_primitives::blocking::spawn(move || free(old.into_dropped()));
         Ok(())
     }
 
@@ -460,5 +460,5 @@ fn to_group_snapshot(snapshot: StoredSnapshot) -> io::Result<GroupSnapshot> {
 pub(crate) async fn blocking<T: Send + 'static>(
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    quorate_base::blocking::run(operation).await.map_err(io::Error::other)?
+    quorate_primitives::blocking::run(operation).await.map_err(io::Error::other)?
 }

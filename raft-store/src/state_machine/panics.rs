@@ -4,7 +4,7 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_state::command::Command;
 
 use crate::repair::{CommandAddress, is_skippable};

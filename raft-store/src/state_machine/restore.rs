@@ -8,10 +8,10 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _, Snapshot};
 use parking_lot::Mutex;
-use quorate_base::GroupId;
-use quorate_base::blocking::{cores, free};
-use quorate_base::key::Key;
-use quorate_base::limits::REPLAY_BATCH_BYTES;
+use quorate_primitives::GroupId;
+use quorate_primitives::blocking::{cores, free};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::REPLAY_BATCH_BYTES;
 use quorate_snapshots::{SnapshotId, SnapshotStore, StoredSnapshot};
 use quorate_state::command::Command;
 use quorate_state::map::{ReplayEntry, TtlMap};
@@ -198,7 +198,7 @@ impl SnapshotPreloads {
             let permits = permits.clone();
             let loading = tokio::spawn(async move {
                 let _permit = permits.acquire().await;
-                let loading = quorate_base::blocking::run(move || {
+                let loading = quorate_primitives::blocking::run(move || {
                     let loaded = load(&snapshot, readers, &[]);
                     snapshot.close_if_unused();
                     Some((snapshot.id(), loaded.ok()?))

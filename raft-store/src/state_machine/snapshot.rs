@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use quorate_base::codec::{DecodeError, Decoder, put_option};
+use quorate_primitives::codec::{DecodeError, Decoder, put_option};
 use quorate_snapshots::{LastIncluded, SnapshotMetadata, StoredSnapshot};
 
 use super::Leaderships;

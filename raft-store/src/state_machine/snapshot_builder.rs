@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
 use quorate_state::map::FrozenMap;
 use quorate_state::snapshot::InvalidSnapshot;

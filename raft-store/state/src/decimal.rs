@@ -8,7 +8,7 @@
 
 use std::cmp::Ordering;
 
-use quorate_base::limits::{FLOAT_INTEGER_DIGITS_MAX, FLOAT_TEXT_BYTES_MAX};
+use quorate_primitives::limits::{FLOAT_INTEGER_DIGITS_MAX, FLOAT_TEXT_BYTES_MAX};
 
 use crate::rejection::Rejection;
 

@@ -7,8 +7,8 @@
 //! Here each additional 32-bit collision costs about 2³² attempts.
 
 use bytes::BytesMut;
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::slot::{Slot, slot_of};
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::slot::{Slot, slot_of};
 use siphasher::sip::SipHasher13;
 
 /// The hash of a key, which determines its position in its slot. Keys with equal hashes are ordered by key.

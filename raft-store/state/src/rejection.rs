@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{REPLY_BYTES_MAX, VALUE_BYTES_CEILING, WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 /// The reason why a command was rejected. A rejected command changed nothing and will not take effect later.

@@ -14,7 +14,7 @@
 //! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every
 //! replica therefore rejects the same commands.
 
-use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
+use quorate_primitives::limits::{COMMAND_WORK_BYTES_MAX, REPLY_BYTES_MAX, REPLY_ELEMENT_OVERHEAD_BYTES};
 
 use crate::rejection::Rejection;
 

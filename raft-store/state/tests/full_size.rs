@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Append, BatchBuilder, Command, CommandBatch, Condition, Content, Copy, Delete, Expiry, Flush, Persist,
     Rename, Set, SetRange, Touch, Txn,

@@ -1,7 +1,7 @@
 //! WAL compaction: selects live entries to copy to the active segment, so that the oldest segment can be
 //! removed. The bytes copied and the entries scanned per batch are both limited.
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::index::Index;
 use crate::options::{RELOCATED_BYTES_PER_BATCH, SCANNED_ENTRIES_PER_BATCH};

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::disk::Disk;
 use crate::record::Effect;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::operation::{LogChange, LogOperation};
 use crate::options::{RESERVE_BYTES_MAX, RESERVE_DIVISOR};

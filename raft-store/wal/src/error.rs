@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 /// The reason why a log cannot be opened or used.
 #[derive(Debug, thiserror::Error)]

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::deferred_sync::DeferringGroups;
 use crate::entry_positions::{Entries, Freed};

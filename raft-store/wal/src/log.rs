@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, blocking};
+use quorate_primitives::{GroupId, blocking};
 use tokio::sync::oneshot;
 
 use crate::disk::{Disk, FsDisk};

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::options::OPERATION_COST;
 use crate::record::{EntryId, LogEntry, RECORD_BYTES_MAX};

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
-use quorate_base::blocking::{cores, parallel_map};
+use quorate_primitives::GroupId;
+use quorate_primitives::blocking::{cores, parallel_map};
 
 use crate::disk::DiskFile;
 use crate::error::io_context;

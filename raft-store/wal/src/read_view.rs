@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::entry_positions::Entries;
 use crate::index::Index;

@@ -7,8 +7,8 @@ use std::io;
 use std::num::NonZeroU64;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, put_u32, put_u64};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, put_u32, put_u64};
 
 use crate::deferred_sync::Boot;
 use crate::frame;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::{GroupId, mutant};
 
 use crate::deferred_sync::Boot;
 use crate::disk::{Disk, DiskFile};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::entry_positions::Freed;
 

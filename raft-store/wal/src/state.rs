@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::deferred_sync::Boot;
 use crate::disk::DiskFile;

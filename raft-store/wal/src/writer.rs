@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::{GroupId, mutant};
 
 use crate::active_segment::ActiveSegment;
 use crate::compaction::{Cursor, Relocation};

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
 use quorate_commands::command_info::CommandInfo;
 use quorate_commands::planners::glob::Glob;
+use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use crate::command_rules::CommandRules;

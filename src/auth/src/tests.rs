@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use proptest::prelude::*;
-use quorate_base::key::Key;
 use quorate_commands::command_info;
 use quorate_common::config::Secret;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Branch, Command, Condition, Delete, Flush, Get, Incr};
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::key::{Key, NamespaceId};
+use quorate_primitives::key::{Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{USER_NAME_BYTES_MAX, USER_RULES_MAX};

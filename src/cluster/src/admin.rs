@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, NodeState, NodeView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::deadline::left;
@@ -17,6 +16,7 @@ use quorate_node::requests::Requests;
 use quorate_node::routing::Attempt;
 use quorate_node::rpc;
 use quorate_node::storage::Storage;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::CallError;
 use quorate_util::outcome::Outcome;
 use serde::Serialize;

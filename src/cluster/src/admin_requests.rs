@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Event;
 use quorate_common::config::online::Capacity;
 use quorate_common::error::{Error, Result};
@@ -10,6 +9,7 @@ use quorate_common::health::FailureTolerance;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::{Position, SlotSpan};
 use quorate_transport::peer::Lane;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_common::config::Config;
 use quorate_common::config::load::Origin;
 use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
@@ -17,6 +16,7 @@ use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::Configured;
+use quorate_primitives::key::DEFAULT_NAMESPACE;
 use tokio::time::sleep;
 
 use crate::limits::CONFIGURED_RETRY_PAUSE;

@@ -7,11 +7,11 @@
 //! replica of the group, or one that has missed the removal of voters.
 
 use futures_util::future::join_all;
-use quorate_base::GroupId;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::Storage;
+use quorate_primitives::GroupId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -273,7 +273,7 @@ pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
 /// `memory-max`. Each step costs about ten sequential entries.
 pub(crate) fn migration_idle_step_bytes(memory_max: u64) -> u64 {
     (memory_max / 16)
-        .clamp(MIGRATION_STEP_BYTES, quorate_base::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
+        .clamp(MIGRATION_STEP_BYTES, quorate_primitives::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
 }
 
 /// Approximate bytes of keys that one log entry copies to the destination group.
@@ -281,7 +281,7 @@ pub const MIGRATION_CHUNK_BYTES: usize = 512 << 10;
 
 /// The migration chunk size while there are no client writes. Such a chunk fills a log entry, so it is not
 /// copied again to be batched with other commands.
-pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_base::limits::BATCH_BYTES_TARGET / 4 * 5;
+pub const MIGRATION_IDLE_CHUNK_BYTES: usize = quorate_primitives::limits::BATCH_BYTES_TARGET / 4 * 5;
 
 /// Number of migration chunks in flight.
 pub const MIGRATION_CHUNKS_IN_FLIGHT: usize = 5;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use crate::admin_requests::LedGroup;
 use crate::placement::GroupLoad;

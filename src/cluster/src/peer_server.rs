@@ -3,9 +3,9 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use quorate_base::codec::DecodeError;
-use quorate_base::task;
 use quorate_node::rpc;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::task;
 use quorate_transport::peer::{CallOrigin, Handler, Responder, Service};
 
 use crate::admin::AdminHandler as _;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_base::task;
 use quorate_group::{FrequencyChunk, Group};
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::memory_shares::MemoryShares;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
+use quorate_primitives::task;
 use tokio::time::timeout;
 
 use crate::admin::AdminClient;

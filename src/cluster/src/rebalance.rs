@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_base::slot::SLOTS;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_common::error::{Error, Result};
 use quorate_node::Node;
@@ -19,6 +17,8 @@ use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use quorate_node::storage::Storage;
+use quorate_primitives::slot::SLOTS;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::SlotSpan;
 use quorate_util::clock::{boot_ms, wall_ms};
 use quorate_util::outcome::Outcome;

@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_base::NodeId;
 use quorate_common::error::Result;
 use quorate_group::{Batch, Group};
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
+use quorate_primitives::NodeId;
 use quorate_state::command::{AssignSlots, Command, SetNamespaces};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::NodeId;
 use quorate_common::error::Result;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, RespBridge};
+use quorate_primitives::NodeId;
 use quorate_transport::peer::PeerState;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::NodeId;
-use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_common::api_types::{SettingView, SettingsView};
 use quorate_common::config::online::{
     self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges,
@@ -18,6 +16,8 @@ use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::errors::{conflict, invalid_value, partly_applied};
 use quorate_node::metadata::ClusterMetadata;
+use quorate_primitives::NodeId;
+use quorate_primitives::key::DEFAULT_NAMESPACE;
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;

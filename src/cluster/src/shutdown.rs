@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use quorate_base::blocking;
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::storage::Storage;
+use quorate_primitives::blocking;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::{Instant, timeout_at};
 

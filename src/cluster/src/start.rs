@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
-use quorate_base::{blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::config::Config;
@@ -18,6 +17,7 @@ use quorate_node::Node;
 use quorate_node::UserSettings;
 use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
 use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
+use quorate_primitives::{blocking, task};
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_transport::tls::Security;

@@ -4,8 +4,8 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::Content;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::{GroupId, NodeId};
 pub use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
 
-use quorate_base::slot::SLOTS;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::slot::SLOTS;
+use quorate_primitives::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::api_types::{ClusterView, GroupView};

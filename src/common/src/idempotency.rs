@@ -5,8 +5,8 @@
 //! go to any node, even while the first attempt is still in flight.
 
 use bytes::Bytes;
-use quorate_base::codec::put_bytes;
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::codec::put_bytes;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_state::command::{Branch, Command, Idempotent, Rejection, Reply, Txn};
 use sha2::{Digest, Sha256};
 

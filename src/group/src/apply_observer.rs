@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::Condition;
 use quorate_state::map::{ChangeKind, ChangeRecord, KeyEvent, Position, TtlMap};
 use raft_store::types::{LeaderId, LogId};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::NodeId;
 use quorate_common::api_types::{GroupView, ReplicaView, Transfer, TransferPhase};
+use quorate_primitives::NodeId;
 use quorate_wal::GroupLogStats;
 use tokio::time::Instant;
 

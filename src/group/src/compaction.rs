@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use openraft::metrics::WaitError;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_wal::{GroupLogStats, SharedLog};
 use raft_store::types::LogId;

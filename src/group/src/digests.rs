@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quorate_base::blocking;
+use quorate_primitives::blocking;
 use quorate_state::map::TtlMap;
 use quorate_state::snapshot::Digests;
 use raft_store::FrozenReader;

@@ -14,7 +14,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 use quorate_state::map::TtlMap;
 use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;

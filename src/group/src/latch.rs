@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::key::Key;
-use quorate_base::mutant;
+use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 use quorate_state::command::{Access, Command, Condition, Delete, Invalidation, decode_commands};
 use quorate_state::map::TtlMap;
 use tokio::sync::Notify;

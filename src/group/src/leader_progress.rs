@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::{GroupId, NodeId, mutant, task};
+use quorate_primitives::{GroupId, NodeId, mutant, task};
 use quorate_transport::peer::{Connectivity, Transport};
 use tokio::time::Instant;
 

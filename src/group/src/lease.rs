@@ -44,7 +44,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_base::{mutant, task};
+use quorate_primitives::{mutant, task};
 use quorate_util::clock::suspended_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
@@ -333,7 +333,7 @@ mod tests {
     fn suspend_is_detected_until_a_later_round_renews_the_detector() {
         use std::rc::Rc;
 
-        use quorate_base::simulation::{Fixed, enter};
+        use quorate_primitives::simulation::{Fixed, enter};
 
         let _before = enter(Rc::new(Fixed(0)));
         let detector = SuspendDetector::since_now();

@@ -65,11 +65,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use propose::Batcher;
-use quorate_base::codec::DecodeError;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::resource_plan::MemoryPlan;
 use quorate_common::metrics::Histogram;
 use quorate_common::task_supervision::TaskMonitor;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::Replies;
 use quorate_transport::peer::{Responder, Service, Transport};
@@ -356,7 +356,7 @@ impl Group {
         self.leadership.applied.content_changed.notify_one();
         // Closing the commit guard blocks on the disk. The panic hook reports any panic.
         let guard = self.commit_guard.clone();
-        let _ = quorate_base::blocking::run(move || guard.close()).await;
+        let _ = quorate_primitives::blocking::run(move || guard.close()).await;
     }
 }
 

@@ -27,7 +27,7 @@ pub const EVICTIONS_IN_FLIGHT_MAX: usize = 2;
 /// Number of changes after which a selected victim that still exists counts as a lost eviction. Evictions in
 /// flight span at most [`FULL_PROPOSALS_IN_FLIGHT_MAX`] full entries.
 pub const EVICTION_LOST_AFTER: u64 =
-    (FULL_PROPOSALS_IN_FLIGHT_MAX * quorate_base::limits::BATCH_COMMANDS_MAX) as u64;
+    (FULL_PROPOSALS_IN_FLIGHT_MAX * quorate_primitives::limits::BATCH_COMMANDS_MAX) as u64;
 /// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
 pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
 /// In a full namespace, fill leases and mirror stamps may still grow to its quota divided by this number, so

@@ -1,6 +1,6 @@
 //! The [`LogFloor`], which makes it safe to clear a removed replica.
 
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_wal::EntryId;
 use raft_store::recovery;
 use raft_store::types::LogId;

@@ -6,8 +6,8 @@
 //! deletes it through the log.
 
 use openraft::ServerState;
-use quorate_base::GroupId;
-use quorate_base::key::Key;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Lookup, TtlMap};

@@ -13,8 +13,8 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftState};
-use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::health::named;
+use quorate_primitives::{GroupId, NodeId, mutant, task};
 use raft_store::types::TypeConfig;
 use tokio::time::Instant;
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_base::key::Key;
-use quorate_base::mutant;
-use quorate_base::slot::Slot;
+use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
+use quorate_primitives::slot::Slot;
 use quorate_state::command::{ImportInvalidations, TxnId};
 use quorate_state::map::{CopiedKey, SlotSet, TtlMap};
 

@@ -1,9 +1,9 @@
-//! Mutants (`quorate_base::mutants`) of the group layer that need code of their own.
+//! Mutants (`quorate_primitives::mutants`) of the group layer that need code of their own.
 
 use std::time::Duration;
 
 use openraft::Instant as _;
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 use quorate_state::command::{CommandBatch, Reply};
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_util::clock::wall_ms;

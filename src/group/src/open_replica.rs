@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use openraft::RaftLogReader as _;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, blocking, mutant, task};
+use quorate_primitives::{GroupId, blocking, mutant, task};
 use raft_store::types::Vote;
 use raft_store::{GroupLog, GroupStateMachine, recovery};
 use tokio::time::Instant;

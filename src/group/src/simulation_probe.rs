@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use openraft::ServerState;
-use quorate_base::codec::Decoder;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::SlotSet;
 use quorate_wal::{EntryId, LogBounds};
 use raft_store::types::Vote;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
-use quorate_base::key::Key;
-use quorate_base::limits::BATCH_BYTES_TARGET;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::BATCH_BYTES_TARGET;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_wal::SharedLog;
 use raft_store::from_stored;
 use raft_store::types::Payload;

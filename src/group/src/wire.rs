@@ -14,8 +14,8 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_value};
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u32, put_value};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::StoredSnapshot;
 use quorate_transport::peer::Service;
 use raft_store::types::SnapshotMeta;

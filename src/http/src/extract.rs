@@ -9,13 +9,13 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{Caller, Denied};
-use quorate_base::{GroupId, NodeId};
 use quorate_common::error::ErrorKind::{
     BadRequest, Internal, MediaType, Moving, NoLeader, NotReady, QueueFull, Timeout, TooLarge, UnknownGroup,
     UnknownNamespace, UnknownNode, UnknownOperation, UnknownToken,
 };
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::deadline::Deadline;
+use quorate_primitives::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 

@@ -3,9 +3,9 @@
 
 use axum::http::{HeaderMap, HeaderName};
 use quorate_auth::Caller;
-use quorate_base::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use quorate_common::error::Result;
 use quorate_common::idempotency::IdempotencyKey;
+use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
 use crate::problem::bad_request;
 

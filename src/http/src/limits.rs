@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in
 /// base64, and a value of up to 16 MiB as a JSON string in which every byte is escaped (`\\u0001`).
 pub(crate) fn value_body_bytes_max(value_bytes_max: usize) -> usize {
-    (value_bytes_max * 6).min(quorate_base::limits::VALUE_BYTES_CEILING / 2 * 3) + (64 << 10)
+    (value_bytes_max * 6).min(quorate_primitives::limits::VALUE_BYTES_CEILING / 2 * 3) + (64 << 10)
 }
 /// The largest HTTP body that contains no values, in bytes.
 pub const BODY_BYTES_MAX: usize = 6 << 20;

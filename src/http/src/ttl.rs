@@ -10,10 +10,10 @@
 //! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`.
 
 use axum::http::{HeaderMap, header};
-use quorate_base::limits::TTL_MS_MAX;
 use quorate_common::config::units::{ParseErrorKind, strict_duration};
 use quorate_common::error::Result;
 use quorate_node::errors::invalid_value;
+use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_state::command::Expiry;
 use serde_json::value::RawValue;
 

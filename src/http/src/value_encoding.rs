@@ -187,7 +187,7 @@ fn compact(json: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
+    use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
 
     use super::*;
 

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_node::errors::invalid_value;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Set, Tags, Touch,
 };

@@ -117,7 +117,7 @@ pub const TXN_UNORDERED_WAIT_MAX: Duration = Duration::from_millis(200);
 pub const TXN_LEADER_SEARCH_MAX: Duration = Duration::from_millis(50);
 /// How long the last known time of a group without a local replica serves as the start time of transactions.
 pub const TXN_START_TIME_AGE_MAX: Duration =
-    Duration::from_millis(quorate_base::limits::TXN_DECIDED_WITHIN_MS / 2);
+    Duration::from_millis(quorate_primitives::limits::TXN_DECIDED_WITHIN_MS / 2);
 /// Each prepare of at least this many bytes extends the deadline of its transaction.
 pub const TXN_LARGE_BYTES: usize = 256 << 10;
 /// How long a coordinator waits for a participant before it checks with a read that the group is available.

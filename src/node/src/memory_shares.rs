@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::resource_plan::log_cache_bytes;
 use quorate_group::{Group, MemoryShare};
+use quorate_primitives::{GroupId, NodeId};
 
 use crate::limits::SHARE_TOLERANCE_DIVISOR;
 use crate::metadata::ClusterMetadata;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::{GroupId, task};
 use quorate_common::trace::RequestTrace;
 use quorate_group::{NeedsSnapshot, serve_votes, wire};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::{GroupId, task};
 use quorate_transport::peer::{CallOrigin, Responder, Service};
 use tokio::task::coop::unconstrained;
 use tracing::{Instrument as _, Span};
@@ -128,7 +128,7 @@ impl Node {
     fn open_in_background(&self, group: GroupId) {
         let storage = self.inner.storage.clone();
         task::spawn(async move {
-            let unwanted = group >= quorate_base::limits::GROUPS_MAX || storage.cluster_id().is_none();
+            let unwanted = group >= quorate_primitives::limits::GROUPS_MAX || storage.cluster_id().is_none();
             if unwanted || storage.replicas.is_stopping() {
                 return;
             }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::Result;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Condition, Reply};
 use quorate_state::map::{Entry, KeyRead, Revision, ValuePart};
 

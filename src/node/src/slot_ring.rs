@@ -15,9 +15,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_base::GroupId;
-use quorate_base::slot::{SLOTS, Slot};
 use quorate_common::api_types::SlotRange;
+use quorate_primitives::GroupId;
+use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_state::map::SlotSet;
 use serde::{Deserialize, Serialize};
 

@@ -129,7 +129,7 @@ fn only_one_module_spawns_blocking_tasks() {
         assert_unused(
             word,
             PRODUCT,
-            &["raft-store/base/src/blocking.rs", "raft-store/base/src/blocking/slices.rs"],
+            &["raft-store/primitives/src/blocking.rs", "raft-store/primitives/src/blocking/slices.rs"],
         );
     }
 }

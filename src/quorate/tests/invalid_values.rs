@@ -5,8 +5,8 @@ use std::process::Command as ProcessCommand;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::codec::Decoder;
-use quorate_base::key::Key;
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Set, content};
 use tokio::time::Instant;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
+use quorate_primitives::{GroupId, NodeId};
 
 use crate::support::{Certs, Cluster, Server, eventually};
 

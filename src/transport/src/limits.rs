@@ -45,18 +45,20 @@ pub const ROUND_TRIP_ADAPTED_MS_MAX: u32 = 1000;
 /// when the stall begins still reach the next leader within the default request timeout.
 pub const STALL_MAX: Duration = Duration::from_secs(4);
 /// Maximum bytes of commands in one proposal: a value of the largest size, and the data around it.
-pub const PROPOSAL_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING + (1 << 20);
+pub const PROPOSAL_BYTES_MAX: usize = quorate_primitives::limits::VALUE_BYTES_CEILING + (1 << 20);
 
 // A proposal may share its entry with other proposals, and its message with other entries. All that must
 // still fit into one frame.
-const _: () = assert!(PROPOSAL_BYTES_MAX + 4 * quorate_base::limits::BATCH_BYTES_TARGET <= FRAME_BYTES_MAX);
+const _: () =
+    assert!(PROPOSAL_BYTES_MAX + 4 * quorate_primitives::limits::BATCH_BYTES_TARGET <= FRAME_BYTES_MAX);
 
 // The replies to one entry must fit into one frame too.
 const _: () = assert!(
-    quorate_base::limits::ENTRY_BUDGET_BYTES + quorate_base::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX
+    quorate_primitives::limits::ENTRY_BUDGET_BYTES + quorate_primitives::limits::REPLY_BYTES_MAX
+        < FRAME_BYTES_MAX
 );
 
-const _: () = assert!(quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
+const _: () = assert!(quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
 /// How long a client may take to authenticate before a new connection to a full port displaces it.
 pub const CLIENT_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// A user may have this many connections to a port for each that is still free, so one user gets at most

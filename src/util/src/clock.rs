@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 #[cfg(feature = "simulation")]
-use quorate_base::simulation::world;
+use quorate_primitives::simulation::world;
 use rustix::time::{ClockId, clock_gettime};
 
 const NS_PER_MS: u64 = 1_000_000;

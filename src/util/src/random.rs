@@ -10,7 +10,7 @@ pub fn bits64() -> u64 {
 /// Returns 64 random bits. In a simulation, the simulated world provides them.
 #[cfg(feature = "simulation")]
 pub fn bits64() -> u64 {
-    quorate_base::simulation::world().map_or_else(rand::random, |world| world.random_u64())
+    quorate_primitives::simulation::world().map_or_else(rand::random, |world| world.random_u64())
 }
 
 /// Returns 128 random bits.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use quorate_base::slot::slot_of;
+use quorate_primitives::slot::slot_of;
 
 use super::slots::{Slots, moved};
 use super::{Resp, call};

@@ -1,7 +1,7 @@
 //! The client-side slot map: built from `CLUSTER SLOTS`, and updated by `MOVED` replies.
 
 use anyhow::{bail, ensure};
-use quorate_base::slot::SLOTS;
+use quorate_primitives::slot::SLOTS;
 use quorate_test_resp::Value;
 
 /// Which node has each slot.

@@ -2,14 +2,14 @@
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
-use quorate_base::slot::SLOTS;
 use quorate_commands::plan::{Applied, Context, KeyspaceOp, Plan, ReadResult};
 use quorate_commands::planners::spec::DataCommand;
 use quorate_commands::planners::{find, find_step};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{BatchBuilder, Command, Flush, Rejection, Reply};
 use quorate_state::map::{DryRun, Lookup, Position, ScanRequest, SlotSet, TtlMap, TtlPolicies, ValuePart};
 

@@ -147,7 +147,7 @@ impl Dataset {
 mod tests {
     use std::collections::BTreeSet;
 
-    use quorate_base::limits::WORK_BYTES_MAX;
+    use quorate_primitives::limits::WORK_BYTES_MAX;
     use quorate_state::command::{Command, Rejection, Reply, Txn};
 
     use super::*;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_wal::{EntryId, LogEntry, SharedLog};
 use tokio::sync::{Mutex, MutexGuard, Semaphore, oneshot};
 use tokio::task::JoinHandle;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_wal::{SharedLog, WalOptions, WalStats};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use hyper::Method;
-use quorate_base::slot::slot_of;
+use quorate_primitives::slot::slot_of;
 use quorate_test_resp::{Connection, Value, push_command};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

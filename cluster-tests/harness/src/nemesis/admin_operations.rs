@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_base::slot::SLOTS;
+use quorate_primitives::slot::SLOTS;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 

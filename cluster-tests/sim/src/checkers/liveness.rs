@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_base::GroupId;
-use quorate_base::slot::Slot;
 use quorate_checker::hash_field::FieldReply;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
 use quorate_common::api_types::OperationState;
 use quorate_node::Read;
+use quorate_primitives::GroupId;
+use quorate_primitives::slot::Slot;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

@@ -2,8 +2,6 @@
 //! proposes what the RESP server would.
 
 use bytes::Bytes;
-use quorate_base::key::DEFAULT_NAMESPACE;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::hash_field::{self, FieldReply};
 use quorate_checker::history::{Input, Outcome};
 use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
@@ -11,6 +9,8 @@ use quorate_commands::planners;
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::{ReadOk, WriteOk};
+use quorate_primitives::key::DEFAULT_NAMESPACE;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 

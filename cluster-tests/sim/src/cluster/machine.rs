@@ -8,12 +8,12 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_base::key::Key;
-use quorate_base::simulation;
-use quorate_base::simulation::TestRng;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
 use quorate_http::NodeInProcess;
+use quorate_primitives::key::Key;
+use quorate_primitives::simulation;
+use quorate_primitives::simulation::TestRng;
 use quorate_snapshots::fault_injection::{FaultySnapshots, FlushFault};
 use quorate_state::command::Victim;
 use quorate_state::map::SlotSet;

@@ -1,7 +1,7 @@
 //! Reads the replica state of a simulated process for the invariants.
 
-use quorate_base::key::Key;
 use quorate_group::simulation_probe::{GroupProbe, Role, VoteProbe};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Victim};
 use quorate_state::map::SlotSet;
 use quorate_wal::{EntryId, LogEntry};

@@ -1,9 +1,9 @@
 //! Administrative operations as simulator faults: leadership transfers, snapshots, membership changes, slot
 //! migrations and node replacement.
 
-use quorate_base::slot::SLOTS;
 use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_common::api_types::OperationState;
+use quorate_primitives::slot::SLOTS;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! connections are then reset, which discards the replies, and it stays isolated while the stored results of
 //! those writes move.
 
-use quorate_base::slot::SLOTS;
+use quorate_primitives::slot::SLOTS;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Duration, Instant};

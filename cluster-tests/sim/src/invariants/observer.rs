@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::Victim;
 use quorate_state::map::Position;
 

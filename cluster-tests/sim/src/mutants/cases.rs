@@ -3,7 +3,7 @@
 //! The limits are a few times the measured values, because another build derives different schedules from the
 //! same seeds.
 
-use quorate_base::mutants::Mutant;
+use quorate_primitives::mutants::Mutant;
 
 use crate::profiles::Profile;
 

@@ -1,8 +1,8 @@
 //! Mutation testing: the simulator must catch each seeded bug (mutant) within a given number of seeds. This
 //! shows what a passing simulation is worth.
 //!
-//! The bugs are defined in `quorate_base::mutants`. As a control, the unmodified code runs for as many seeds
-//! and must show no violation.
+//! The bugs are defined in `quorate_primitives::mutants`. As a control, the unmodified code runs for as many
+//! seeds and must show no violation.
 
 mod cases;
 mod result_table;
@@ -11,8 +11,8 @@ mod seed_search;
 use std::io::Write;
 
 pub use cases::Case;
-use quorate_base::mutants;
-use quorate_base::mutants::Mutant;
+use quorate_primitives::mutants;
+use quorate_primitives::mutants::Mutant;
 pub use result_table::Row;
 pub use seed_search::{CaughtBy, SeedSearch, search_seeds};
 

@@ -37,14 +37,14 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let options = options.clone();
     #[cfg(feature = "mutants")]
-    let bug = quorate_base::mutants::current();
+    let bug = quorate_primitives::mutants::current();
     let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
     let progress = trace.clone();
     let (running, finished) = mpsc::sync_channel::<()>(0);
     let simulate = move || {
         let _running = running;
         #[cfg(feature = "mutants")]
-        let _buggy = quorate_base::mutants::enter(bug);
+        let _buggy = quorate_primitives::mutants::enter(bug);
         simulate(seed, &options, &trace)
     };
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_BYTES);

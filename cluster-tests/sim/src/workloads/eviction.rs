@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Error;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::{Read, WriteOk};
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
 use quorate_util::outcome::Outcome;

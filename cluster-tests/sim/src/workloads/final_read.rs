@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Error;
 use quorate_node::{Read, ReadOk};
+use quorate_primitives::key::Key;
 use quorate_state::map::ValuePart;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -12,7 +12,7 @@ pub(crate) mod redis;
 pub(crate) mod replication_modes;
 pub(crate) mod transactions;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use self::keys::operation_generator;
 use self::transactions::ListNames;

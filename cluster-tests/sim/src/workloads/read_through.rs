@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::IDEMPOTENCY_TTL_MS;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::idempotency::IdempotencyKey;
 use quorate_node::{Fence, FillLease, FillOptions, LockAcquisition, LockResult, Read, lock_key};
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Invalidation, Reply, Set, Tags,
 };

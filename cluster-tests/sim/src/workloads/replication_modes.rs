@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_checker::write_loss_window;
 use quorate_checker::write_loss_window::AcknowledgedWrite;
 use quorate_cluster::ClusterNode;
@@ -14,6 +13,7 @@ use quorate_common::namespace::ReplicationMode;
 use quorate_group::limits::ASYNC_LAG_MAX;
 use quorate_node::Order;
 use quorate_node::Read;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
 use rand::rngs::StdRng;

@@ -7,8 +7,8 @@
 
 use std::cell::{Cell, RefCell};
 
-use quorate_base::limits::CHUNK_BYTES;
-use quorate_base::simulation::World;
+use quorate_primitives::limits::CHUNK_BYTES;
+use quorate_primitives::simulation::World;
 use rand::RngCore;
 use rand::rngs::StdRng;
 use tokio::runtime::Handle;

@@ -1,6 +1,6 @@
 //! Tests of committing snapshots: which one is current, which are retained, and what survives a crash.
 
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::*;
 

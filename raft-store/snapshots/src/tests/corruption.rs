@@ -196,7 +196,7 @@ fn unknown_version_is_rejected_but_not_quarantined() {
 fn corruption_in_superseded_snapshots_is_harmless() {
     let (backend, faulty, store) = memory();
     write_current(&store, 2, 10, &[b"other"]);
-    for index in 1..=2 * u64::from(quorate_base::limits::SNAPSHOT_ABANDONED_MAX) {
+    for index in 1..=2 * u64::from(quorate_primitives::limits::SNAPSHOT_ABANDONED_MAX) {
         let old = write_current(&store, 1, index, &[b"a", b"b", b"c"]);
         faulty.0.lock().corrupt.insert(key(&old, 1));
     }

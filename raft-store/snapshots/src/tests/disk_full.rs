@@ -3,7 +3,7 @@
 
 use std::io::ErrorKind::{Other, QuotaExceeded, StorageFull};
 
-use quorate_base::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES};
+use quorate_primitives::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_CHUNK_BYTES};
 
 use super::*;
 use crate::fault_injection::FlushFault::{After, Before};

@@ -1,6 +1,6 @@
 //! Tests of snapshot frames received from other nodes.
 
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
 use super::*;
 

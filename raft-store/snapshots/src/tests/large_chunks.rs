@@ -1,6 +1,6 @@
 //! Tests that a long chunk is stored in pieces, transparently to readers.
 
-use quorate_base::limits::SNAPSHOT_PIECE_BYTES;
+use quorate_primitives::limits::SNAPSHOT_PIECE_BYTES;
 
 use super::*;
 

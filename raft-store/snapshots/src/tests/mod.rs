@@ -12,7 +12,7 @@ mod resource_usage;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_base::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
+use quorate_primitives::limits::SNAPSHOT_UNFLUSHED_BYTES_MAX;
 use tempfile::TempDir;
 
 use crate::fault_injection::FaultySnapshots;

@@ -1,6 +1,6 @@
 //! Tests that the snapshot store's memory and disk usage stay bounded.
 
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests that a full disk postpones snapshots without stopping the group.
 
-use quorate_base::limits::SNAPSHOT_ABANDONED_MAX;
+use quorate_primitives::limits::SNAPSHOT_ABANDONED_MAX;
 
 use super::*;
 

@@ -11,7 +11,7 @@ use futures_util::stream;
 use openraft::storage::RaftSnapshotBuilder as _;
 use openraft::vote::RaftLeaderId as _;
 use parking_lot::Mutex;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Reply, Set};
 use quorate_state::map::{Lookup, TtlMap};
 use quorate_state::snapshot::ChunkWriter;

@@ -1,7 +1,7 @@
 //! The requests that import one large value, a [chunk](crate::chunk) at a time.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 
 use super::page::take_value;
 use crate::chunk::ValueWriter;

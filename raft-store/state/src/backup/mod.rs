@@ -20,8 +20,8 @@
 //! ```
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_base::codec::{Decoder, put_u32};
-use quorate_base::limits::BACKUP_PAGE_BYTES_MAX;
+use quorate_primitives::codec::{Decoder, put_u32};
+use quorate_primitives::limits::BACKUP_PAGE_BYTES_MAX;
 
 mod import_chunk;
 mod page;

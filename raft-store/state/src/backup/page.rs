@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::{BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES_MAX};
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{BACKUP_PAGE_BYTES, BACKUP_PAGE_BYTES_MAX};
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use crate::chunk::{Value, ValueAssembler, ValueWriter};
 use crate::map::{CopiedKey, Position, TtlMap, copied, put_copied};

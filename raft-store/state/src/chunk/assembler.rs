@@ -1,7 +1,7 @@
 //! Builds a value from its chunks, and validates each item when it arrives.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_option, put_value, put_varint};
+use quorate_primitives::codec::{DecodeError, Decoder, put_option, put_value, put_varint};
 
 use super::detached::DetachedValues;
 use super::{CONTINUES, ENDS_SEGMENT, ENDS_VALUE, Value};

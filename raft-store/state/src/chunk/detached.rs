@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
 
 use super::Value;
 use crate::command::{content, put_content};

@@ -26,8 +26,8 @@ mod writer;
 
 pub use assembler::ValueAssembler;
 use bytes::Bytes;
-use quorate_base::codec::DecodeError;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 pub use writer::ValueWriter;
 
 use crate::collection::Collection;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_base::codec::{put_bytes, put_u32, put_varint};
+use quorate_primitives::codec::{put_bytes, put_u32, put_varint};
 
 use super::{CONTINUES, ENDS_SEGMENT, ENDS_VALUE, Value};
 use crate::collection::paged_list::diff::ListChange;

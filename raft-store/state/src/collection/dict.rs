@@ -3,8 +3,8 @@
 //! A small dictionary keeps insertion order and is searched linearly. A large one is ordered by name hash,
 //! which gives fast lookups and scan cursors that stay valid while it changes.
 
-use quorate_base::codec::put_bytes;
-use quorate_base::limits::HASHED_NAME_BYTES;
+use quorate_primitives::codec::put_bytes;
+use quorate_primitives::limits::HASHED_NAME_BYTES;
 
 use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::paged_list::{PagedList, split_item};

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
-use quorate_base::limits::{DECIMAL_WORK_BYTES, HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_primitives::limits::{
+    DECIMAL_WORK_BYTES, HEAVY_READ_ARGUMENTS, HEAVY_READ_BYTES, VALUE_BYTES_CEILING,
+};
 
 use super::selection::{Selection, Selector};
 use super::stream::{delete, entries, groups, info};

@@ -1,7 +1,7 @@
 //! Hash commands.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};

@@ -5,8 +5,8 @@
 
 use std::ops::Deref;
 
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::limits::DEADLINE_MS_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::limits::DEADLINE_MS_MAX;
 
 use super::{Collection, Dict, PagedList, SortedSet};
 

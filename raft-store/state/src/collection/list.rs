@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_base::limits::ELEMENT_WORK_BYTES;
+use quorate_primitives::limits::ELEMENT_WORK_BYTES;
 
 use super::arguments::{
     arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,

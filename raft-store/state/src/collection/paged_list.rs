@@ -20,8 +20,8 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use quorate_base::blocking::count_steps;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_varint};
+use quorate_primitives::blocking::count_steps;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_varint};
 
 /// A page is split when it exceeds this size, unless it contains a single item.
 const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };

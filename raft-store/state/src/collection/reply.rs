@@ -1,8 +1,8 @@
 //! Replies of collection commands, and their binary encoding.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
-use quorate_base::limits::COLLECTION_REPLY_DEPTH_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_u64, put_value, put_varint};
+use quorate_primitives::limits::COLLECTION_REPLY_DEPTH_MAX;
 
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;

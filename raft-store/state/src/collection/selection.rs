@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_base::limits::{HEAVY_READ_BYTES, RANGE_PIECE_ELEMENTS_MAX};
+use quorate_primitives::limits::{HEAVY_READ_BYTES, RANGE_PIECE_ELEMENTS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::stream::entries::entry_replies;

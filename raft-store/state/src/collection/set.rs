@@ -1,7 +1,7 @@
 //! Commands on a single set.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
 use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};

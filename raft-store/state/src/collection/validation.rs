@@ -5,7 +5,7 @@
 //! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
 //! round-trip tests check this property.
 
-use quorate_base::codec::DecodeError;
+use quorate_primitives::codec::DecodeError;
 
 use super::Collection;
 use super::paged_list::{PagedList, split_item};

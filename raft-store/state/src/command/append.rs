@@ -1,8 +1,8 @@
 //! `append`: appends bytes to a value, creating the key if it does not exist.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
 
 use super::string_edit::ValueEdit;
 use super::{

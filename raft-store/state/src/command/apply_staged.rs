@@ -2,7 +2,7 @@
 //! chunks.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 
 use super::{Command, CommandCodec, Rejection, ReplicatedCommand, Reply, TxnId, decode_commands};
 use crate::map::TtlMap;

@@ -7,8 +7,8 @@
 use std::fmt;
 
 use bytes::{Buf, Bytes};
-use quorate_base::codec::{DecodeError, Decoder, put_u32};
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u32};
+use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, DETACHED_BYTES_MAX};
 
 use super::proposal::{proposals, put_proposals};
 use super::{Command, TaggedProposal};

@@ -1,7 +1,7 @@
 //! `bit_op`: stores the result of a bitwise operation on strings.
 
-use quorate_base::key::Key;
-use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{check_len, uncompressed_value};

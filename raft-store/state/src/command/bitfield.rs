@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};

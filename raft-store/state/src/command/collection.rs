@@ -1,8 +1,8 @@
 //! `on-collection`: executes a hash, list, set, sorted set or stream command. A key whose collection becomes
 //! empty is deleted.
 
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::key::Key;
 
 use super::{
     Access, CommandCodec, Condition, Content, Growth, Rejection, ReplicatedCommand, Reply, key, put_key,

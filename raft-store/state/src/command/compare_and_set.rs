@@ -3,8 +3,8 @@
 //! retries.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
 
 use super::{
     Access, CommandCodec, Condition, Delete, Growth, Rejection, ReplicatedCommand, Reply, Set, key, put_key,

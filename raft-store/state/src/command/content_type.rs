@@ -1,8 +1,8 @@
 //! The content type that is stored with each value, so that every protocol can present it correctly.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
-use quorate_base::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
+use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
 
 use super::tags::{Tags, tags};
 use super::{Rejection, TxnId, put_txn_id, txn_id, uncompressed_len};

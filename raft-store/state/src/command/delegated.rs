@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use serde::{Deserialize, Serialize};
 
 use super::{

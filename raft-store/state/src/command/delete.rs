@@ -1,6 +1,6 @@
 //! The commands that remove keys: `delete` and `flush` for clients, and `evict` to free memory.
 
-use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
+use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};

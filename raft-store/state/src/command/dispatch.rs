@@ -1,8 +1,8 @@
 //! The trait that every command implements, and the macro that generates the `Command` enum and its dispatch.
 
-use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::BATCH_COMMANDS_MAX;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

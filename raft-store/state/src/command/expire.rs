@@ -4,7 +4,7 @@
 //! Changing a key's deadline preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different deadlines.
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Expiry, Rejection, ReplicatedCommand, Reply};

@@ -1,6 +1,6 @@
 //! The expiry option of a write. Deadlines derive from group time, never from a local clock.
 
-use quorate_base::limits::DEADLINE_MS_MAX;
+use quorate_primitives::limits::DEADLINE_MS_MAX;
 use serde::{Deserialize, Serialize};
 
 /// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).

@@ -1,9 +1,9 @@
 //! `fill` and `renew-fill-lease`: the commands of a client that has a key's fill lease (see
 //! `map/fill_lease.rs`).
 
-use quorate_base::codec::{DecodeError, Decoder, put_value};
-use quorate_base::key::Key;
-use quorate_base::mutant;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 
 use super::{
     Access, Command, CommandCodec, Condition, Content, Delete, Expiry, Growth, LockValue, Rejection,

@@ -1,8 +1,8 @@
 //! `get`: reads a key in a transaction, or in a pipeline that also writes. Other reads do not go through the
 //! log.
 
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::key::Key;
 
 use super::{Access, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply, key, put_key};
 use crate::map::{KeyLocation, TtlMap, ValuePart, part, put_part};

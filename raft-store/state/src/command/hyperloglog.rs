@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use std::iter;
 
-use quorate_base::key::Key;
-use quorate_base::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::REPLY_ELEMENT_OVERHEAD_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};

@@ -1,12 +1,12 @@
 //! `idempotent`: idempotent writes. The reply is stored under the idempotency key and replayed when the
 //! client retries.
 
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
-use quorate_base::limits::{
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::limits::{
     IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_OWNER_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS,
 };
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 
 use super::{
     Branch, CommandCodec, Condition, Content, Expiry, Rejection, ReplicatedCommand, Reply, Set, put_reply,

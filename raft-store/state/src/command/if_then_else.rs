@@ -1,8 +1,8 @@
 //! `branch`: an atomic if-then-else. It compares keys and applies one of two command lists, like etcd's
 //! `Txn`.
 
-use quorate_base::codec::{DecodeError, Decoder, put_value};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::key::Key;
 
 use super::work::TxnWork;
 use super::{Command, CommandCodec, Condition, Rejection, ReplicatedCommand, Reply};

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
-use quorate_base::key::Key;
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply, Written};

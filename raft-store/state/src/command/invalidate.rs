@@ -1,7 +1,7 @@
 //! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
 
 use bytes::Bytes;
-use quorate_base::key::NamespaceId;
+use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::{Rejection, ReplicatedCommand, Reply};

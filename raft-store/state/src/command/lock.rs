@@ -4,8 +4,8 @@
 //! command is applied, so a client needs no read before it.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::LOCK_VALUE_BYTES_MAX;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::LOCK_VALUE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::{

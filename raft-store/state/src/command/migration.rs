@@ -4,9 +4,9 @@
 //! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys
 //! from a backup or another store.
 
-use quorate_base::codec::{DecodeError, Decoder, put_value};
-use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::{GroupId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, Growth, Rejection, ReplicatedCommand, Reply, TxnId};

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
+use quorate_primitives::key::Key;
 
 use super::{
     Access, Command, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply, key,

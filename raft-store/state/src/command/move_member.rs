@@ -1,8 +1,8 @@
 //! `move-member`: atomically moves a member between two sets, like `SMOVE`.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
+use quorate_primitives::key::Key;
 
 use super::{
     Access, Command, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply, key,

@@ -1,8 +1,8 @@
 //! `set-namespaces`, and the namespaces that other commands use.
 
 use bytes::Bytes;
-use quorate_base::codec::Decoder;
-use quorate_base::key::NamespaceId;
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Rejection, ReplicatedCommand, Reply};

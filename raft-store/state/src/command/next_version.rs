@@ -1,6 +1,6 @@
 //! `next-version`: gives a transaction its position in the commit order.
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Rejection, ReplicatedCommand, Reply};

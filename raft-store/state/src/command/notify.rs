@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Rejection, ReplicatedCommand, Reply};

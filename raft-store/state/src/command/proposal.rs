@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
-use quorate_base::{NodeId, mutant};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
+use quorate_primitives::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::{Rejection, ReplicatedCommand, Reply};

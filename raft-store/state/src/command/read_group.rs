@@ -1,7 +1,7 @@
 //! `read-group`: `XREADGROUP` on several streams. An error on one stream leaves all of them unchanged.
 
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_varint};
+use quorate_primitives::key::Key;
 
 use super::{Access, CommandCodec, Condition, Growth, OnCollection, Rejection, ReplicatedCommand, Reply};
 use crate::collection::{CollectionReply, NO_GROUP};

@@ -1,7 +1,7 @@
 //! `rename` and `copy`: give the value of one key to another.
 
-use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply, Written};

@@ -3,7 +3,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
+use quorate_primitives::codec::{
+    DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint,
+};
 
 use super::Content;
 use crate::map::{Entry, entry, put_entry};

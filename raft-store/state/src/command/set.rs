@@ -1,9 +1,9 @@
 //! `set`: writes a value, optionally with a precondition.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::{
     Access, Command, CommandCodec, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply,

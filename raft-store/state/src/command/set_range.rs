@@ -3,8 +3,8 @@
 use std::iter;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
 
 use super::string_edit::{ValueEdit, uncompressed_value};

@@ -1,6 +1,6 @@
 //! `skip-versions`: advances the version counter past all versions that lost log entries may have assigned.
 
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::{Rejection, ReplicatedCommand, Reply};

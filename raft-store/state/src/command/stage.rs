@@ -1,8 +1,8 @@
 //! `stage`: adds one chunk to a staged value, which a later command writes to a key.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::{Key, NamespaceId};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::{Key, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, Growth, Rejection, ReplicatedCommand, Reply, TxnId};

@@ -1,8 +1,8 @@
 //! `store`: replaces a key with a set or sorted set that is computed from other keys, like `SUNIONSTORE`.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::MEMBER_WORK_BYTES;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::MEMBER_WORK_BYTES;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply};

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::{Content, Rejection, Written};
 use crate::map::{FoundRecord, KeyLocation, RecordValue, Stamp, TtlMap};

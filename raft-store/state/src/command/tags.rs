@@ -1,8 +1,8 @@
 //! Cache tags on values. Invalidating a tag invalidates all values that have it.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::TAGS_BYTES_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::limits::TAGS_BYTES_MAX;
 
 /// The tags of a value: sorted, unique, and 1 to 255 bytes each.
 ///

@@ -3,9 +3,9 @@
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::reply_budget::ReplyBudget`].
 
-use quorate_base::codec::{DecodeError, Decoder, put_value};
-use quorate_base::key::Key;
-use quorate_base::limits::WORK_BYTES_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::WORK_BYTES_MAX;
 
 use super::work::TxnWork;
 use super::{Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, TxnId};

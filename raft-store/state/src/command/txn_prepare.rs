@@ -1,10 +1,10 @@
 //! The steps of a cross-group commit that lock and unlock keys: `prepare` and `finish`.
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value};
-use quorate_base::limits::ENTRY_BUDGET_BYTES;
-use quorate_base::mutant;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
+use quorate_primitives::limits::ENTRY_BUDGET_BYTES;
+use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::{CommandCodec, Forget, Rejection, ReplicatedCommand, Reply, Txn};

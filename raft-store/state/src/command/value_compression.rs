@@ -8,9 +8,9 @@
 //! ```
 
 use bytes::Bytes;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
 
 use super::{Branch, Command, CompareAndSet, Content, Set, Txn};
 
@@ -94,7 +94,7 @@ fn all_compressed(commands: &[Command], threshold: CompressionThreshold<'_>) -> 
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;

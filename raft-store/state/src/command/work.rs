@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     COMMAND_WORK_BYTES_MAX, DECIMAL_WORK_BYTES, ELEMENT_WORK_BYTES, VALUE_BYTES_CEILING, WORK_BYTES_MAX,
 };
 

@@ -15,7 +15,7 @@
 //! fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 entries,
 //! including ticks.
 
-use quorate_base::limits::{
+use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
     EXPIRED_REMOVED_PER_ENTRY,
 };

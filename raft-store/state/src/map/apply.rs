@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     BATCH_COMMANDS_MAX, CHEAP_WORK_BYTES_MAX, ENTRY_BUDGET_BYTES, EXPIRED_FIELDS_BEFORE_COMMANDS_MAX,
     VALUE_BYTES_CEILING, WORK_BYTES_MAX,
 };
-use quorate_base::mutant;
-use quorate_base::slot::Slot;
+use quorate_primitives::mutant;
+use quorate_primitives::slot::Slot;
 
 use super::active_expiry::remove_expired;
 use super::keyspace::KeyWrite;

@@ -1,7 +1,7 @@
 //! Bulk loading: builds slot tables from sorted entries without a lookup per entry. Used for snapshots,
 //! imports and slot migration.
 
-use quorate_base::slot::Slot;
+use quorate_primitives::slot::Slot;
 
 use super::leaf::Leaf;
 use super::page::{LOADED_EXTRA_BYTES_MAX, PAGE_BYTES_MAX, PageBuilder};

@@ -4,10 +4,10 @@
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
-use quorate_base::codec::{DecodeError, Decoder, put_value};
-use quorate_base::key::Key;
-use quorate_base::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{HEAVY_READ_BYTES, HEAVY_STRING_BYTES, READ_WORK_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::lookup::{PREFETCH_BATCH, PREFETCH_MAP_BYTES_MIN, PREFETCH_MIN};

@@ -1,8 +1,8 @@
 //! Eviction: enumerating candidates and removing victims.
 
-use quorate_base::key::{IDEMPOTENCY_RECORDS, NamespaceId};
-use quorate_base::mutant;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::mutant;
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, TtlMap};
 use crate::command::Victim;
@@ -130,7 +130,7 @@ fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;

@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 
-use quorate_base::limits::DEADLINE_MS_MAX;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use crate::key_hash::{KeyHash, KeyLocation};
 

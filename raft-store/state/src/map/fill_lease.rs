@@ -5,8 +5,8 @@
 //! then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
 //! Memcache at Facebook", NSDI 2013, section 3.2.1).
 
-use quorate_base::key::FILL_LEASES;
-use quorate_base::mutant;
+use quorate_primitives::key::FILL_LEASES;
+use quorate_primitives::mutant;
 
 use super::keyspace::KeyWrite;
 use super::{KeyLocation, KeyRef, Keyspace};
@@ -31,7 +31,7 @@ pub(super) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use crate::command::arbitrary::packed;
     use crate::command::{

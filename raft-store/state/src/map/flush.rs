@@ -4,8 +4,8 @@
 //! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes one step per
 //! slot. Entries are removed individually only in slots that several namespaces share.
 
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::Slot;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::Slot;
 
 use super::{ChangeKind, KeyLocation, KeyRef, Keyspace, SlotSet, Transactions, UsageByNamespace};
 
@@ -51,7 +51,7 @@ fn flush_shared(slot: Slot, namespace: Option<NamespaceId>, keyspace: &mut Keysp
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use crate::command::arbitrary::packed;
     use crate::command::{Command, Condition, Content, Expiry, Flush, Reply, Set};

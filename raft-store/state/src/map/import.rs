@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use quorate_base::limits::{DEADLINE_MS_MAX, IMPORTED_VERSION_MAX};
-use quorate_base::mutant;
+use quorate_primitives::limits::{DEADLINE_MS_MAX, IMPORTED_VERSION_MAX};
+use quorate_primitives::mutant;
 
 use super::fill_lease::revoke_fill_lease;
 use super::keyspace::BulkLoad;

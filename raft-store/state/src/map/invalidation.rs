@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
-use quorate_base::key::{FILL_LEASES, Key, NamespaceId};
-use quorate_base::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
-use quorate_base::mutant;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
+use quorate_primitives::key::{FILL_LEASES, Key, NamespaceId};
+use quorate_primitives::limits::{INVALIDATIONS_BYTES_MAX, INVALIDATIONS_MAX};
+use quorate_primitives::mutant;
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use super::{
     ChangeKind, FoundRecord, KeyLocation, KeyRef, KeyView, Keyspace, Position, SlotSet, Transactions, TtlMap,

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
-use quorate_base::limits::SCAN_VISIT_KEY_BYTES;
-use quorate_base::slot::SLOTS;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::limits::SCAN_VISIT_KEY_BYTES;
+use quorate_primitives::slot::SLOTS;
 
 use super::usage::entry_cost;
 use super::{FoundRecord, KeyView, Position};

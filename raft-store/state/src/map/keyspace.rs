@@ -9,10 +9,10 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
-use quorate_base::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
-use quorate_base::mutant;
-use quorate_base::slot::Slot;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_primitives::limits::{BACKGROUND_FREE_BYTES, BACKGROUND_FREES_MAX};
+use quorate_primitives::mutant;
+use quorate_primitives::slot::Slot;
 
 use super::field_expiry::FieldIndex;
 use super::fill_lease::revoke_fill_lease;

@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX};
-use quorate_base::slot::Slot;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{HEAVY_STRING_BYTES, SMALL_COLLECTION_BYTES_MAX};
+use quorate_primitives::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};

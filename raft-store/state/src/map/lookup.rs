@@ -8,8 +8,8 @@
 //! No step branches on what it reads, least of all on keys, because a misprediction would discard the loads
 //! already started for later commands. Prefetching changes nothing and affects no result.
 
-use quorate_base::key::Key;
-use quorate_base::mutant;
+use quorate_primitives::key::Key;
+use quorate_primitives::mutant;
 
 use super::{
     Entry, FoundRecord, InvalidationTable, KeyLocation, KeyRef, Keyspace, Lookup, Slots, Transactions,

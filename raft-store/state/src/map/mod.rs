@@ -86,7 +86,7 @@ pub use migration::source::{DirtyKeys, StoredEntries};
 pub use migration::{CopiedKey, copied_keys, put_copied, put_copied_keys};
 pub(crate) use migration::{IncomingMigration, copied};
 pub use namespaces::{NamespaceEpochs, NamespaceTable, client_namespace};
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 pub use read_result::{Entry, Lookup, ValuePart, entry, lookup, part, put_entry, put_lookup, put_part};
 pub(crate) use record::{Record, RecordValue, Stamp};
 pub use replay::ReplayEntry;

@@ -1,6 +1,6 @@
 //! Snapshot mutants: seeded bugs that make a snapshot differ from the map.
 
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 
 use super::keyspace::store;
 use super::record::{Record, RecordValue, Stamp, put_head};

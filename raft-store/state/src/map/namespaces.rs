@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::key::{FILL_LEASES, IDEMPOTENCY_RECORDS, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::{TtlMap, TtlPolicies, flush};

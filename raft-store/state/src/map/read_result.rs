@@ -1,10 +1,10 @@
 //! The types that select what a read returns and carry its result, and their wire encoding.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::PREVIEW_BYTES;
-use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::PREVIEW_BYTES;
+use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
 
 use super::IndexRange;
 use crate::chunk::Value;

@@ -22,9 +22,9 @@
 //! express. [`Record::read`] rejects anything else, so the records in a page are known to be valid.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, put_varint};
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{
+use quorate_primitives::codec::{DecodeError, put_varint};
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{
     CONTENT_TYPE_BYTES_MAX, DEADLINE_MS_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING,
 };
 

@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::blocking::{cores, parallel_map};
-use quorate_base::codec::DecodeError;
-use quorate_base::key::FILL_LEASES;
-use quorate_base::slot::Slot;
+use quorate_primitives::blocking::{cores, parallel_map};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::FILL_LEASES;
+use quorate_primitives::slot::Slot;
 
 use super::fill_lease::has_fill_leases;
 use super::keyspace::{DeadlineChange, store};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::slot::SLOTS;
+use quorate_primitives::slot::SLOTS;
 
 use super::TtlMap;
 use super::leaf::{FoundRecord, Leaf};
@@ -50,7 +50,7 @@ fn retained_by_value(old: FoundRecord<'_>, current: Option<FoundRecord<'_>>) -> 
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use super::*;
     use crate::command::arbitrary::packed;

@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
-use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISIT_KEY_BYTES, SCAN_VISITED_MAX};
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX, SCAN_VISIT_KEY_BYTES, SCAN_VISITED_MAX};
+use quorate_primitives::slot::{SLOTS, Slot};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -3,8 +3,8 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Buf;
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::slot::{SLOTS, Slot};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use super::leaf::{EntrySummary, FoundRecord, NewEntry};
 use super::slot_tree::SlotTable;

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::codec::{DecodeError, Decoder, put_value, put_varint};
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{STAGED_IMPORTS_MAX, STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
-use quorate_base::mutant;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{STAGED_IMPORTS_MAX, STAGED_VALUE_TTL_MS, STAGED_VALUES_MAX};
+use quorate_primitives::mutant;
 
 use super::{CopiedKey, KeyLocation, Keyspace, TtlMap, Usage};
 use crate::chunk::detached::DetachedValues;

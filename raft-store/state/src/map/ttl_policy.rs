@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::NamespaceId;
+use quorate_primitives::key::NamespaceId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::leaf::EntrySummary;

@@ -1,7 +1,7 @@
 //! Checks all invariants of a map between two log entries. It visits every entry, so only tests and debug
 //! assertions call it.
 
-use quorate_base::slot::{Slot, slot_of};
+use quorate_primitives::slot::{Slot, slot_of};
 
 use super::expiry_index::ExpiryItem;
 use super::field_expiry::FieldIndex;

@@ -1,7 +1,7 @@
 //! Decodes lists, sets, hashes and sorted sets. Each element is charged to the budget before it is added.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, string};

@@ -1,7 +1,7 @@
 //! Hashes with field deadlines (Redis 7.4 and Valkey 9). The deadlines are in Unix milliseconds.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 
 use super::DecodeBudget;
 use super::collections::add_name;

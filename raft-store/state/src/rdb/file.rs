@@ -4,8 +4,8 @@
 //! The format is defined by the Redis sources (`rdb.h`, `rdb.c`).
 
 use bytes::{Buf, Bytes};
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::limits::IMPORT_EXPANSION_MAX;
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::limits::IMPORT_EXPANSION_MAX;
 
 use super::strings::{number, skip_string, string};
 use super::{DecodeBudget, RdbValue, VALKEY_VERSION, VERSION_MAX, skip_value, unsupported, update_checksum};

@@ -2,8 +2,8 @@
 //! and the footer of a `DUMP` payload.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, put_u64};
-use quorate_base::limits::RESTORE_EXPANSION_MAX;
+use quorate_primitives::codec::{DecodeError, put_u64};
+use quorate_primitives::limits::RESTORE_EXPANSION_MAX;
 
 use super::strings::{put_string, string};
 use super::{DecodeBudget, DumpError, checksum, verify_footer};

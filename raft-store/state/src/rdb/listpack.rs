@@ -2,7 +2,7 @@
 //! and zipmap.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 /// Ends a listpack, a ziplist and a zipmap.
 const END: u8 = 0xff;

@@ -16,8 +16,8 @@ mod unsupported;
 mod writer;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::limits::{IMPORT_EXPANSION_MAX, RESTORE_EXPANSION_MAX, VALUE_BYTES_CEILING};
 use strings::{put_length, put_string, string};
 use thiserror::Error;
 

@@ -1,7 +1,7 @@
 //! Finds the end of a value in an RDB file without decoding it. This lets the reader continue after an
 //! invalid or oversized value, and decode each value only once, when all its bytes have arrived.
 
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 use super::strings::{count, number, skip_string};
 use super::{field_ttl, value_type};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::integer::parse_integer;
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::integer::parse_integer;
 
 use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};

@@ -1,7 +1,7 @@
 //! RDB length and string encodings, including LZF decompression.
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 use super::DecodeBudget;
 

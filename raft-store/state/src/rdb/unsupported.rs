@@ -2,7 +2,7 @@
 //!
 //! Vector sets, JSON documents and time series are values of modules.
 
-use quorate_base::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder};
 
 use super::strings::{count, number, skip_string};
 use super::value_type;

@@ -1,6 +1,6 @@
 //! Writes an RDB file one key at a time, so that the file need not fit into memory.
 
-use quorate_base::codec::put_u64;
+use quorate_primitives::codec::put_u64;
 
 use super::file::opcode;
 use super::strings::{put_length, put_string};

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use crate::chunk::detached::DetachedValues;
 use crate::chunk::{ValueAssembler, ValueWriter};

@@ -15,9 +15,9 @@
 //! 0xff, slot u16, chunk of the value           repeated; no record begins with 0xff
 //! ```
 
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use quorate_base::slot::{SLOTS, Slot, slot_of};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::slot::{SLOTS, Slot, slot_of};
 use serde::{Deserialize, Serialize};
 
 use crate::chunk::{Value, ValueWriter};

@@ -3,10 +3,10 @@
 
 use std::ops::Range;
 
-use quorate_base::blocking::parallel_map;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::slot::SLOTS;
+use quorate_primitives::blocking::parallel_map;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::SLOTS;
 
 use super::header::{Header, HeaderReader};
 use super::slot_builder::{SlotRangeLoader, Span};

@@ -1,8 +1,8 @@
 //! Parallel snapshot loading: builds the tables for a range of slots from chunks, validating every record.
 
-use quorate_base::codec::DecodeError;
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::slot::{SLOTS, Slot, slot_of};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::slot::{SLOTS, Slot, slot_of};
 
 use super::header::Header;
 use super::{InvalidSnapshot, VALUE_CHUNK};

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
-use quorate_base::slot::slot_of;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::slot::slot_of;
 
 use super::*;
 use crate::chunk::tests::collection_of;
@@ -311,7 +311,7 @@ proptest! {
 
 #[test]
 fn empty_and_longest_keys_survive_a_snapshot() {
-    let longest = format!("{{t}}{}", "k".repeat(quorate_base::limits::KEY_BYTES_MAX - 3));
+    let longest = format!("{{t}}{}", "k".repeat(quorate_primitives::limits::KEY_BYTES_MAX - 3));
     let names = ["", "{t}a", &longest, "{t}b"];
     let map = map_of(&names.map(|name| set(name, vec![1])));
     let loaded = read(&chunks(&map)).unwrap();

@@ -1,9 +1,9 @@
 //! Snapshot validation: checks that a snapshot will load, one chunk at a time and without building the map.
 //! It runs the same checks as the reader.
 
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 
 use super::header::{FORMAT_NAME, Header, HeaderReader};
 use super::slot_builder::RecordReader;

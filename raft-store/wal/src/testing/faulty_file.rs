@@ -1,6 +1,6 @@
 //! The contents of one file on the faulty disk, and how a crash tears its unsynced writes.
 
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 /// The unit of atomic writes, in bytes.
 const SECTOR: usize = 512;

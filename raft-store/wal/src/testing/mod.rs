@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use faulty_file::Content;
 use parking_lot::Mutex;
-use quorate_base::power_loss::Power;
-pub use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::Power;
+pub use quorate_primitives::power_loss::TestRng;
 
 use crate::disk::{Disk, DiskFile};
 

@@ -1,6 +1,6 @@
 //! Tests that WAL corruption which a crash cannot explain is reported with file and offset, and never served.
 
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::disk::Disk;

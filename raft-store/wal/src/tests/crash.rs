@@ -1,7 +1,7 @@
 //! Crash tests: after a power loss at any operation, acknowledged data survives and other batches are atomic.
 
 use proptest::prelude::*;
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 use super::harness::{Model, ModelRun, TestWal, entry};
 use crate::WalError;

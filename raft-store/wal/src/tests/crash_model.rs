@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use super::harness::{Model, ModelGroup, ModelRun, TestWal};
 use crate::operation::LogChange;

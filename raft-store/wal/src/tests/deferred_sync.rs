@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 use tokio::sync::oneshot;
 
 use super::harness::{OPTIONS, entry};

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 
 use super::crash::run_count;
 use super::harness::{Model, ModelRun, OPTIONS, TestWal, entry, id};
@@ -282,7 +282,7 @@ async fn closing_a_full_log_reports_unwritten_operations() {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     log.append(1, vec![large], Box::new(move |result| drop(sender.send(result)))).await.unwrap();
     let closing = log.clone();
-    let closed = quorate_base::blocking::run(move || closing.close()).await.unwrap();
+    let closed = quorate_primitives::blocking::run(move || closing.close()).await.unwrap();
     assert!(matches!(closed, Err(WalError::Full(_))), "{closed:?}");
     assert_eq!(receiver.await.unwrap().unwrap_err().kind(), std::io::ErrorKind::StorageFull);
     drop(log);

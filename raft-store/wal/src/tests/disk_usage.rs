@@ -1,6 +1,6 @@
 //! Tests of WAL disk usage: purged segments are removed, and a lagging group does not pin any.
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::SpaceLimits;

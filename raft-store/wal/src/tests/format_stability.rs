@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use tokio::sync::oneshot;
 
 use super::harness::{OPTIONS, id};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::GroupId;
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::GroupId;
+use quorate_primitives::power_loss::TestRng;
 
 use crate::error::WalError;
 use crate::operation::{Callback, LogChange, LogOperation};

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use quorate_base::power_loss::TestRng;
+use quorate_primitives::power_loss::TestRng;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use tokio::sync::oneshot;
 
 use super::harness::{entry, id};

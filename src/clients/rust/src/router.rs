@@ -178,7 +178,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn slots_match_server(key in "[a{}]{0,6}") {
-            proptest::prop_assert_eq!(slot_of(key.as_bytes()), quorate_base::slot::slot_of(key.as_bytes()));
+            proptest::prop_assert_eq!(slot_of(key.as_bytes()), quorate_primitives::slot::slot_of(key.as_bytes()));
         }
     }
 }

@@ -2,13 +2,13 @@
 //! took the checkpoint, even if it has since lost leadership.
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::slot::Slot;
 use quorate_group::{HotKeys, wire};
 use quorate_node::reads::view_reader::malformed_piece;
 use quorate_node::storage::{Frozen, FrozenView, Purpose};
+use quorate_primitives::GroupId;
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::slot::Slot;
 use quorate_state::backup::{BackupPage, PageWriter};
 use quorate_state::map::{Position, SlotSpan, TtlMap};
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use crate::backup_repository::SavedSlots;
 /// Describes a group's checkpoint to the node that coordinates the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CheckpointInfo {
-    pub(crate) node: quorate_base::NodeId,
+    pub(crate) node: quorate_primitives::NodeId,
     pub(crate) slots: Vec<SlotSpan>,
     /// Every entry that becomes visible after the checkpoint has a higher version than this.
     pub(crate) version: u64,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::TxnId;
 use quorate_state::map::{OverdueTxn, TtlMap};
 use serde::{Deserialize, Serialize};

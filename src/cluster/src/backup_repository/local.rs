@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
-use quorate_base::blocking;
+use quorate_primitives::blocking;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 /// An unfinished file that has not been modified for this long is considered abandoned.

@@ -14,9 +14,9 @@ mod writer;
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::Slot;
 use quorate_common::namespace::NamespaceSettings;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::Slot;
 use serde::{Deserialize, Serialize};
 
 pub use reader::{BackupKeys, OpenBackup};

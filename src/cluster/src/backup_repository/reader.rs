@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader, Unchanged};
 use quorate_state::map::Entry;
 

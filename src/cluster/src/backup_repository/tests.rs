@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_base::key::Key;
-use quorate_base::limits::CHUNK_BYTES;
-use quorate_base::slot::SLOTS;
 use quorate_common::error::{Error, ErrorKind};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::CHUNK_BYTES;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::backup::{BackupFrame, BackupKey, BackupWriter, PageWriter};
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::{Position, TtlMap};

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::health::FailureTolerance;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::routing::Router;
 use quorate_node::storage::Storage;
+use quorate_primitives::{GroupId, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::admin_requests::{NodeReport, leader_of};

@@ -9,8 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::slot::SLOTS;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{ConsistencyView, Mismatch, Operation, ReplicaView, TransferPhase};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::whole_state_timeout;
@@ -19,6 +17,8 @@ use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::slot::SLOTS;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Verify};
 use quorate_state::snapshot::Digests;
 use quorate_util::clock::wall_ms;

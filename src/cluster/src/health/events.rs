@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::key::DEFAULT_NAMESPACE;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{ClusterView, Event, Operation, OperationState, TransferPhase};
 use quorate_common::config::online::EVICTION_POLICY;
 use quorate_common::health::{GroupHealth, HealthState, named};
@@ -20,6 +18,8 @@ use quorate_node::catalog::namespaces::display_name;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
+use quorate_primitives::key::DEFAULT_NAMESPACE;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::PeerState;
 use quorate_util::clock::wall_ms;
 use tokio::time::sleep;

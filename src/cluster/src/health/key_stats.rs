@@ -7,8 +7,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::api_types::{KeyReport, ReportedKey};
 use quorate_common::error::Result;
 use quorate_group::KeyAccesses;
@@ -17,6 +15,8 @@ use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::map::{KeySummary, Position};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

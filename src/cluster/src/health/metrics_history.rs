@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::{HistoryView, PeriodView};
 use quorate_common::client_memory::ClientMemory;
 use quorate_common::error::Result;
@@ -17,6 +16,7 @@ use quorate_common::metrics::REQUEST_BUCKETS_US;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, cpu_seconds};
+use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_util::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 

@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::NodeId;
-use quorate_base::codec::{Decoder, put_value};
 use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{Decoder, put_value};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

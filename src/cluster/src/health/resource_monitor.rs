@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::api_types::NodeView;
 use quorate_common::config::units::format_bytes;
 use quorate_common::error::{Error, ErrorKind, Result};
@@ -15,6 +14,7 @@ use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::{Storage, describe_gaps};
+use quorate_primitives::{GroupId, NodeId, blocking};
 use tokio::time::Instant;
 
 use crate::admin::AdminClient;

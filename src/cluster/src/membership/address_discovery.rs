@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
-use quorate_base::NodeId;
 use quorate_common::api_types::NodeSpec;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::rpc;
 use quorate_node::storage::identity::OwnAddress;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
+use quorate_primitives::NodeId;
 use quorate_util::random;
 
 use crate::admin::AdminClient;

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use parking_lot::Mutex;
-use quorate_base::key::DEFAULT_NAMESPACE;
-use quorate_base::{NodeId, blocking, task};
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::limits::NODES_MAX;
@@ -28,6 +26,8 @@ use quorate_node::limits::META_TIMEOUT;
 use quorate_node::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
 use quorate_node::storage::{ClusterMembership, NodeIdentity, Storage};
 use quorate_node::{Node, rpc};
+use quorate_primitives::key::DEFAULT_NAMESPACE;
+use quorate_primitives::{NodeId, blocking, task};
 use quorate_state::command::Condition;
 use quorate_transport::peer::CallError;
 use serde::{Deserialize, Serialize};

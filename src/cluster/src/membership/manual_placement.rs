@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_group::ChangeError;
 use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
+use quorate_primitives::{GroupId, NodeId};
 use tokio::time::timeout;
 
 use super::{Membership, change_error};

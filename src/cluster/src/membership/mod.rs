@@ -17,8 +17,6 @@ use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use quorate_base::limits::REPLICAS_MAX;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{NodeSpec, NodeState, NodeView, Operation, OperationState};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{ChangeError, Group};
@@ -29,6 +27,8 @@ use quorate_node::errors::{conflict, invalid_value, nothing_written, partly_appl
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
+use quorate_primitives::limits::REPLICAS_MAX;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::Condition;
 use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, timeout};

@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
 use quorate_common::api_types::GroupView;
 use quorate_common::config::Consistency;
 use quorate_group::{Group, GroupQuery};
@@ -25,6 +24,7 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;
 use quorate_node::rpc::GroupRead;
 use quorate_node::storage::Storage;
+use quorate_primitives::GroupId;
 use quorate_state::command::SkipVersions;
 use tokio::time::Instant;
 

@@ -7,8 +7,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_base::limits::REPLICAS_MAX;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::Operation;
 use quorate_common::error::Result;
 use quorate_group::Batch;
@@ -16,6 +14,8 @@ use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::ClusterMetadata;
+use quorate_primitives::limits::REPLICAS_MAX;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{AssignSlots, Command, Reply};
 use quorate_state::map::SlotSet;
 use tokio::time::{Instant, sleep};

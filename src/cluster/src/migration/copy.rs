@@ -12,8 +12,6 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
 use quorate_node::deadline::Deadline;
@@ -21,6 +19,8 @@ use quorate_node::errors::{conflict, nothing_written};
 use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_PAUSE};
 use quorate_node::requests::Requests;
 use quorate_node::writes::DecidedTxn;
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, blocking};
 use quorate_state::command::{
     AcquireSlots, Command, Content, CopySlots, Rejection, ReleaseSlots, Reply, TxnId,
 };

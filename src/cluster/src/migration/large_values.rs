@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, mutant};
 use quorate_node::storage::{Frozen, FrozenView, FrozenViews, Purpose, Storage};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, mutant};
 use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Content, StageStart};
 use quorate_state::map::{CopiedKey, Entry};

@@ -12,8 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use copy::SlotCopier;
-use quorate_base::GroupId;
-use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, Transfer, TransferPhase};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
@@ -25,6 +23,8 @@ use quorate_node::metadata::ClusterMetadata;
 use quorate_node::requests::Requests;
 use quorate_node::slot_ring::{SlotMove, SlotTable};
 use quorate_node::storage::Storage;
+use quorate_primitives::GroupId;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::command::Condition;
 use quorate_state::map::{SlotSet, SlotSpan};
 use tokio::time::{Instant, sleep};

@@ -1,8 +1,8 @@
 //! Predicts whether the rebalancer would undo a manual slot migration, from the slot table as it would be
 //! afterwards.
 
-use quorate_base::GroupId;
 use quorate_node::metadata::ClusterMetadata;
+use quorate_primitives::GroupId;
 use quorate_state::map::SlotSet;
 
 /// Returns why some of `slots` would move again after migrating to the group `to`, or `None` if they would

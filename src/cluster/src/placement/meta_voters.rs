@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::NodeId;
 use quorate_node::limits::META_VOTERS_MAX;
+use quorate_primitives::NodeId;
 
 use super::{NodeTrust, PlacedNode, REJOINED};
 use crate::limits::META_VOTERS_TARGET;

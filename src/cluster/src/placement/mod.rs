@@ -27,8 +27,8 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::limits::REPLICAS_MAX;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::limits::REPLICAS_MAX;
+use quorate_primitives::{GroupId, NodeId};
 
 use crate::limits::{
     BUSY_OPERATIONS, FLAP_WINDOW, LARGE_BYTES, LEADERS_MOVED_MAX, PLANNED_MOVES_MAX, SETTLED_AFTER,

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use quorate_base::GroupId;
 use quorate_common::error::{Error, Result};
 use quorate_group::{Batch, ChangeError, LeadershipProof};
 use quorate_node::Node;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::storage::{PendingRecovery, Storage};
+use quorate_primitives::GroupId;
 use quorate_state::command::Condition;
 use tokio::time::{Instant, sleep};
 

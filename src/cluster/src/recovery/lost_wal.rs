@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, ensure};
-use quorate_base::NodeId;
 use quorate_node::storage::identity::IdentityFile;
+use quorate_primitives::NodeId;
 use quorate_util::random;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 use rustix::io::Errno;

@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use lost_wal::{boot_id, open_log};
-use quorate_base::{GroupId, blocking};
 use quorate_group::{RemovedKey, SkippedCommand, inspect_snapshot};
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::identity::{IdentityFile, NodeIdentity};
+use quorate_primitives::{GroupId, blocking};
 use quorate_snapshots::SnapshotStore;
 use quorate_state::command::Command;
 use quorate_state::map::TtlMap;

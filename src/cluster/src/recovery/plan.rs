@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
-use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::health::named;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
+use quorate_primitives::{GroupId, NodeId, mutant};
 use quorate_state::command::SkipVersions;
 use quorate_state::map::{SlotSet, SlotSpan};
 use serde::Serialize;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
-use quorate_base::{GroupId, NodeId};
 use quorate_group::LogFloor;
 use quorate_node::catalog::store::metadata_in;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::TtlMap;
 use quorate_util::random;
 use raft_store::recovery::{self, ReplicaEnd};

@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::num::ParseIntError;
 
-use quorate_base::GroupId;
 use quorate_node::slot_ring::SlotTable;
 use quorate_node::storage::PendingRecovery;
+use quorate_primitives::GroupId;
 use quorate_state::command::{AcquireSlots, AssignSlots, Command, Finish, Forget, SkipVersions, TxnId};
 use quorate_state::map::{NamespaceTable, OverdueTxn, SlotSet, TtlMap};
 use serde::{Deserialize, Serialize};

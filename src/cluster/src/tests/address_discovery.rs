@@ -1,7 +1,7 @@
 //! Nodes that come back under other addresses.
 
-use quorate_base::NodeId;
 use quorate_common::config::read_consistency::Consistency;
+use quorate_primitives::NodeId;
 
 use super::fakes::SingleNode;
 use super::harness::*;

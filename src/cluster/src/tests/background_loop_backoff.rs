@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_base::NodeId;
-use quorate_base::simulation::TestRng;
 use quorate_common::api_types::NodeSpec;
 use quorate_common::error::Result;
 use quorate_group::simulation_probe::Role;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;
+use quorate_primitives::NodeId;
+use quorate_primitives::simulation::TestRng;
 
 use super::simulated::{Cluster, Simulated};
 use crate::limits::RECONCILE_INTERVAL;

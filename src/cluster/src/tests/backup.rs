@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate_base::key::Key;
 use quorate_common::error::ErrorKind;
+use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, ImportChunk, PageReader};
 use quorate_state::command::{Command, Content, Txn, TxnId};
 use quorate_state::map::{CopiedKey, Entry};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use quorate_base::GroupId;
 use quorate_node::storage::snapshot_policy::Policy;
+use quorate_primitives::GroupId;
 use quorate_state::command::Command;
 
 use super::fakes::*;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
 use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 use tempfile::TempDir;

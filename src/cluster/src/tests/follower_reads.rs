@@ -1,11 +1,11 @@
 //! Linearizable reads at followers: expiry, locks, slot migration, and the order of pipelined reads.
 
 use bytes::Bytes;
-use quorate_base::GroupId;
 use quorate_common::api_types::OperationState;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{Read, ReadOk};
+use quorate_primitives::GroupId;
 use quorate_state::command::{Command, Expiry, TxnId};
 use quorate_state::map::ValuePart;
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::simulation::TestRng;
 use quorate_common::config::Config;
 use quorate_common::config::read_consistency::Consistency;
+use quorate_primitives::simulation::TestRng;
 use tokio::time::Instant;
 
 use super::fakes::key;

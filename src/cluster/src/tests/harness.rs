@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::Config;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{Read, WriteOk};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Set};
 use quorate_state::map::ValuePart;

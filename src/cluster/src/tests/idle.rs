@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_base::NodeId;
-use quorate_base::simulation::TestRng;
 use quorate_common::config::Config;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
+use quorate_primitives::NodeId;
+use quorate_primitives::simulation::TestRng;
 use quorate_state::command::{Command, Expiry, Set};
 use tokio::time::{Instant, sleep};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
-use quorate_base::slot::slot_of;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{ErrorKind, Result};
 use quorate_node::{KeyCount, Scan, ScanPage, Scope};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::slot::slot_of;
 use quorate_state::command::{Command, Expiry, Set};
 use quorate_state::map::Position;
 

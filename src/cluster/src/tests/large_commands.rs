@@ -1,7 +1,7 @@
 //! Commands that are written as several log entries.
 
-use quorate_base::limits::CHUNK_BYTES;
 use quorate_common::config::read_consistency::Consistency;
+use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_state::command::{Append, Command, Condition, Content, Reply};
 
 use super::fakes::{key, within};

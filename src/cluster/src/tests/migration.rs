@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
-use quorate_base::slot::SLOTS;
 use quorate_common::api_types::{Operation, OperationState};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_node::metadata::new_operation;
 use quorate_node::{Read, ReadOk, Scope};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{Command, Condition, Content, Expiry, Incr, Reply, Set};
 use quorate_state::map::ValuePart;
 use quorate_transport::peer::PeerState;

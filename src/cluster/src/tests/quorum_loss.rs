@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Outcome;
 use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;
 use quorate_node::storage::{IdentityFile, PendingRecovery};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Prepare, Txn, TxnId};
 use tokio::time::{sleep, timeout};
 

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::key::Key;
 use quorate_common::error::{ErrorKind, Result};
 use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
 use quorate_node::limits::ORIGIN_FAILURES_MAX;
 use quorate_node::{LoadedKey, LockAcquisition};
+use quorate_primitives::key::Key;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::slot::SLOTS;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{OperationState, RebalanceSettings};
 use quorate_common::config::Config;
 use quorate_common::error::ErrorKind;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
+use quorate_primitives::slot::SLOTS;
+use quorate_primitives::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use super::harness::{LONG, TestCluster, set, until};

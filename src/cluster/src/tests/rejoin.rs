@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::NodeId;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::NodeId;
 
 use super::harness::{TestCluster, read, set, until, write};
 

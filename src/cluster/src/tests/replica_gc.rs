@@ -1,9 +1,9 @@
 //! A node that leaves a group deletes everything but its vote, and can rejoin later.
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::OperationState;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_node::storage::IdentityFile;
+use quorate_primitives::{GroupId, NodeId};
 
 use super::fakes::{key, within};
 use super::harness::*;

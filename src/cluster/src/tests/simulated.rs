@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
-use quorate_base::simulation::{TestRng, World, enter};
 use quorate_common::config::Config;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::simulation_probe::Role;
 use quorate_node::WriteOk;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::NodeId;
+use quorate_primitives::simulation::{TestRng, World, enter};
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_snapshots::{SnapshotMetadata, SnapshotStore};
 use quorate_transport::peer::memory_net::MemoryNet;

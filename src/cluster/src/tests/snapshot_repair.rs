@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::{GroupId, NodeId};
 
 use super::fakes::{key, within};
 use super::harness::*;

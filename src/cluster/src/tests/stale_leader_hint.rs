@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, OperationState};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery};
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::rpc::GroupRead;
+use quorate_primitives::{GroupId, NodeId};
 
 use super::fakes::within;
 use super::harness::*;

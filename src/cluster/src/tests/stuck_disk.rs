@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::OperationState;
 use quorate_common::config::Config;
 use quorate_common::error::{ErrorKind, Result};
 use quorate_group::{Batch, ChangeError};
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::{GroupId, NodeId};
 use tokio::time::Instant;
 
 use super::harness::{LONG, set};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::Read;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Abort, AcquireSlots, Branch, Command, Condition, CopySlots, Finish, Get, Incr, Prepare, Rejection,
     ReleaseSlots, Rename, Reply, Txn, TxnId,
@@ -217,7 +217,7 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let consistency = Consistency::Linearizable;
     let part = ValuePart::Full;
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
-    let mut reads = vec![read(&keys[0]); (quorate_base::limits::REPLY_BYTES_MAX >> 20) + 1];
+    let mut reads = vec![read(&keys[0]); (quorate_primitives::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
     let results = single.control().requests.read_by_transaction(&reads, within(LONG)).await;

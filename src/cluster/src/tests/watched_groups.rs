@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_base::GroupId;
 use quorate_group::Batch;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_node::{WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_primitives::GroupId;
 use quorate_state::command::{Command, Prepare, Reply, Txn, TxnId};
 use tokio::time::{Instant, timeout};
 

@@ -1,7 +1,7 @@
 //! Replicas spread across zones, so that the cluster survives the loss of any zone.
 
-use quorate_base::NodeId;
 use quorate_common::config::read_consistency::Consistency;
+use quorate_primitives::NodeId;
 
 use super::harness::{TestCluster, read, set, until, write};
 

@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 pub use error::ConfigError;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 pub use read_consistency::{Consistency, ParseConsistencyError};
 pub use secret::Secret;
 use serde::{Deserialize, Serialize};
@@ -274,7 +274,7 @@ impl Default for Config {
             replace_after: 300_000,
             memory_max: 4 << 30,
             client_memory_max: 0,
-            value_max: quorate_base::limits::VALUE_BYTES_MAX_DEFAULT,
+            value_max: quorate_primitives::limits::VALUE_BYTES_MAX_DEFAULT,
             log_segment: 64 << 20,
             snapshot_log: 64 << 20,
             snapshot_interval: 600,

@@ -7,7 +7,7 @@
 
 use std::ops::Range;
 
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_util::random;
 
 use super::{Config, ConfigError};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_util::redact::redact_url;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 //! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on
 //! it, so replicas on unequal machines stay identical.
 
-use quorate_base::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
+use quorate_primitives::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
 use crate::config::units::{format_bytes, format_size};
 use crate::config::validation::{LOG_SEGMENT_MIN, MEMORY_MAX_MIN};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
-use quorate_base::limits::{GROUPS_MAX, REPLICAS_MAX, VALUE_BYTES_CEILING};
+use quorate_primitives::limits::{GROUPS_MAX, REPLICAS_MAX, VALUE_BYTES_CEILING};
 
 use super::Config;
 use super::units::{format_duration, format_size};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::key::NamespaceId;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::map::{NamespaceEpochs, NamespaceTable};
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub use catalog::{MIRROR_STAMPS, NamespaceCatalog};
 pub use key_events::KeyspaceEventFlags;
-use quorate_base::limits::TTL_MS_MAX;
+use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};
 use quorate_util::redact::has_credentials;
 use serde::{Deserialize, Deserializer, Serialize};

@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use tracing::Instrument as _;
 
 use super::slow_log::LoggedKey;

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::key::NamespaceId;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_util::clock::{boot_ms, wall_ms};
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use tracing::{Level, Span};
 
 use super::request_stats::Protocol;
@@ -118,7 +118,7 @@ fn is_traceparent(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::codec::put_bytes;
+    use quorate_primitives::codec::put_bytes;
 
     use super::*;
 

@@ -21,8 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_base::codec::{DecodeError, Decoder, put_option};
-use quorate_base::{NodeId, task};
+use quorate_primitives::codec::{DecodeError, Decoder, put_option};
+use quorate_primitives::{NodeId, task};
 use quorate_transport::peer::{Lane, Responder};
 use quorate_wal::SharedLog;
 use raft_store::messages;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_transport::limits::STALL_MAX;
 use quorate_transport::peer::Transport;
 use raft_store::types::{LeaderId, LogId, TypeConfig};

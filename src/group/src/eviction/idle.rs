@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quorate_base::key::NamespaceId;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::command::Victim;
 use quorate_state::map::{EvictionCandidate, Position, TtlMap};
 

@@ -117,8 +117,8 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use quorate_base::key::Key;
-    use quorate_base::limits::INVALIDATIONS_MAX;
+    use quorate_primitives::key::Key;
+    use quorate_primitives::limits::INVALIDATIONS_MAX;
     use quorate_state::command::{
         AcquireLock, BatchBuilder, CommandBatch, Condition, Content, Expiry, ImportInvalidations, Invalidate,
         Invalidation, Set,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use quorate_base::key::{Key, NamespaceId};
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Growth};
 use quorate_state::map::{Lookup, TtlMap, ValuePart};
 

@@ -1,7 +1,7 @@
 //! Samples the keys that may be evicted, at a cost that does not depend on how many others there are.
 
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::SLOTS;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
 use quorate_util::random;
 

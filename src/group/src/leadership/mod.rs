@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant as _, ServerState};
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_transport::peer::Transport;
 use raft_store::SharedMap;
 use raft_store::types::{LeaderId, StoredMembership, TypeConfig, Vote};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 use raft_store::types::LogId;
 use tokio::sync::watch;
 

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::mutant;
 use quorate_common::namespace::ReplicationMode;
+use quorate_primitives::mutant;
 use quorate_state::command::{Command, Replies, Reply, decode_commands};
 use tokio::sync::Notify;
 use tokio::time::Instant;

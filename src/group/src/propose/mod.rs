@@ -25,12 +25,12 @@ use cleanup::{Cleanup, finished_by};
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use pause::{GatePass, PauseGate};
-use quorate_base::codec::DecodeError;
-use quorate_base::{NodeId, task};
 use quorate_common::metrics::{Histogram, histogram};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{RequestStats, TARGET};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::{NodeId, task};
 use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, Reply, SetNamespaces, SkipVersions,
     TaggedProposal, encode_commands, is_cleanup,

@@ -1,8 +1,8 @@
 //! The namespaces that a batch uses, as its sender knows them (`docs/design/metadata.md`).
 
-use quorate_base::key::NamespaceId;
-use quorate_base::mutant;
 use quorate_common::Few;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::mutant;
 use quorate_state::command::Rejection;
 use quorate_state::map::NamespaceEpochs;
 

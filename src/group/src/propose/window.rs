@@ -92,7 +92,7 @@ impl Drop for InFlight {
 mod tests {
     use std::time::Duration;
 
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
     use quorate_state::command::{Command, Condition, Delete};
     use tokio::time::{Instant, sleep};
 

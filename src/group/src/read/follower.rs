@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt as _;
 use openraft::raft::AppendEntriesRequest;
-use quorate_base::{NodeId, mutant};
+use quorate_primitives::{NodeId, mutant};
 use raft_store::types::{LeaderId, LogId, Vote};
 use serde::{Deserialize, Serialize};
 use tokio::task::coop::unconstrained;

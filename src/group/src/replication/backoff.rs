@@ -6,7 +6,7 @@
 //! The failure detector ([`Transport::health`]) may be wrong, so no delay exceeds [`RECONNECT_BACKOFF_MAX`].
 //! Heartbeats and votes are never delayed.
 
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_transport::peer::{PeerState, Transport};
 use tokio::time::timeout;
 

@@ -136,7 +136,7 @@ mod tests {
     use std::pin::pin;
 
     use openraft::vote::RaftLeaderId as _;
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
     use quorate_state::command::{BatchBuilder, Command, Condition, Delete};
     use raft_store::types::{LeaderId, RaftEntry, Vote};
 

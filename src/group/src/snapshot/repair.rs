@@ -29,8 +29,8 @@
 //! every replica's snapshot is corrupt, the group stays unavailable.
 
 use anyhow::{Context as _, ensure};
-use quorate_base::codec::Decoder;
-use quorate_base::{GroupId, NodeId, blocking};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use quorate_state::snapshot::InvalidSnapshot;
 use quorate_wal::{LogBounds, SharedLog};

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use quorate_base::codec::{DecodeError, put_u32};
-use quorate_base::{GroupId, NodeId, blocking};
+use quorate_primitives::codec::{DecodeError, put_u32};
+use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_snapshots::{SnapshotError, StoredSnapshot};
 use quorate_transport::peer::{CallError, Lane, Service, Transport};
 use raft_store::messages;

@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::NodeId;
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::NodeId;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_snapshots::StoredSnapshot;
 use raft_store::SnapshotPin;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
-use quorate_base::NodeId;
-use quorate_base::codec::put_value;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::put_value;
 use quorate_transport::peer::Lane;
 use raft_store::messages;
 use raft_store::types::{TypeConfig, Vote};

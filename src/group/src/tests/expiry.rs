@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::limits::EXPIRED_REMOVED_PER_ENTRY;
+use quorate_primitives::limits::EXPIRED_REMOVED_PER_ENTRY;
 use quorate_state::command::Condition;
 use quorate_state::command::{Expiry, Replies, Reply};
 use quorate_state::map::Lookup;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quorate_base::NodeId;
-use quorate_base::codec::Decoder;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::Decoder;
 use quorate_transport::peer::{CallOrigin, Handler, Responder, Service};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;

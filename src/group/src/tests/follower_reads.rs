@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_state::command::Expiry;
 use quorate_state::map::Lookup;
 

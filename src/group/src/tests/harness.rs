@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::raft::VoteRequest;
-use quorate_base::{GroupId, NodeId};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::SnapshotStore;
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_state::command::{Command, Replies};

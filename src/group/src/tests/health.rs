@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
-use quorate_base::NodeId;
 use quorate_common::health::{GroupHealth, HealthState};
+use quorate_primitives::NodeId;
 use quorate_state::command::Command;
 
 use super::harness::*;

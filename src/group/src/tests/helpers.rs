@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::command::{Append, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_state::map::{Lookup, ValuePart};
 use tokio::time::Instant;

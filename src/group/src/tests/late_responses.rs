@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::poll;
 use openraft::raft::linearizable_read::LinearizerOption;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 
 use super::harness::*;
 use super::helpers::*;

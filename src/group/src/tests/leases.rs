@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::time::Instant;
 
 use super::harness::*;

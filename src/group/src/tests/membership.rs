@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
 use openraft::{ChangeMembers, ServerState};
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::time::Instant;
 
 use super::harness::*;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_state::command::{BatchBuilder, CommandBatch};
 use raft_store::types::{LeaderId, TypeConfig};
 use tokio::sync::oneshot;

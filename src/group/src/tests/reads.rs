@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_util::clock::boot_ms;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_wal::{EntryId, LogBounds};
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_base::slot::SLOTS;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{Expiry, Reply, Written};
 use quorate_state::map::{Position, ScanRequest, SlotSpan};
 use tokio::time::Instant;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
-use quorate_base::codec::{Decoder, put_u32};
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{Decoder, put_u32};
 use quorate_snapshots::StoredSnapshot;
 use quorate_transport::peer::{CallError, Lane, Service};
 use raft_store::messages;

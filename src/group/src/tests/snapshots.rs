@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_base::NodeId;
-use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
+use quorate_primitives::NodeId;
+use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 use quorate_snapshots::{LastIncluded, SnapshotMetadata, SnapshotStore};
 use quorate_wal::{EntryId, SharedLog, WalOptions};
 use tokio::time::Instant;

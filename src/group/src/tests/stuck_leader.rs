@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_transport::peer::Connectivity;
 use quorate_wal::{EntryId, LogEntry, OnDurable};
 use tokio::sync::oneshot;

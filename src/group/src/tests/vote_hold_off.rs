@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft::raft::{VoteRequest, VoteResponse};
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use quorate_transport::peer::{Lane, Service};
 use raft_store::messages;
 use raft_store::types::{TypeConfig, Vote};

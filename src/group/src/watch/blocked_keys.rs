@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::key::Key;
-use quorate_base::task;
+use quorate_primitives::key::Key;
+use quorate_primitives::task;
 use quorate_state::collection::CollectionKind;
 use quorate_state::command::Content;
 use quorate_state::map::{Lookup, TtlMap, ValuePart};

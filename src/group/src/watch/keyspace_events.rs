@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
 use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_primitives::GroupId;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;
 

@@ -9,8 +9,6 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_base::codec::{DecodeError, Decoder};
-use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QueueFull, QuotaExceeded,
@@ -18,6 +16,8 @@ use quorate_common::error::ErrorKind::{
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::errors::nothing_written;
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
+use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, copied_keys};

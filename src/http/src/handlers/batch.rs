@@ -287,7 +287,7 @@ async fn execute_reads(
             Ok(found) if response::is_heavy(&found.entry) => {
                 let target = target.clone();
                 let item = move || read_item(&target, ResponseMeta::from_read(&found), found.entry.as_ref());
-                quorate_base::blocking::compute(item).await
+                quorate_primitives::blocking::compute(item).await
             }
             Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
             Err(error) => Err(error.without_outcome()),

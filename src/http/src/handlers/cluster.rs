@@ -1,13 +1,13 @@
 //! `/v1/cluster`: cluster status, bootstrap, membership, rebalancing, settings and events.
 
 use axum::extract::State;
-use quorate_base::NodeId;
 use quorate_cluster::TinyMemory;
 use quorate_common::api_types::{
     ClusterView, Event, HistoryView, NodeSpec, NodeView, RebalanceSettings, RebalanceView, SettingsView,
 };
 use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNode};
 use quorate_node::errors::partly_applied;
+use quorate_primitives::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::operations::operation_response;

@@ -2,13 +2,13 @@
 //! snapshots.
 
 use axum::extract::State;
-use quorate_base::slot::Slot;
-use quorate_base::{GroupId, NodeId};
 use quorate_cluster::GroupChange;
 use quorate_common::api_types::{GroupSummary, GroupView, PlacementMode};
 use quorate_common::error::ErrorKind::{
     Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownNode,
 };
+use quorate_primitives::slot::Slot;
+use quorate_primitives::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::operations::operation_response;

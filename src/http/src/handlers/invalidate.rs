@@ -3,9 +3,9 @@
 use axum::extract::State;
 use bytes::Bytes;
 use quorate_auth::KeyAccess;
-use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_common::error::ErrorKind::{DiskFull, InvalidValue, UnknownNamespace};
 use quorate_node::errors::invalid_value;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::{Invalidation, Tags};
 use serde::{Deserialize, Serialize};
 

@@ -2,8 +2,8 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_base::blocking;
 use quorate_common::error::ErrorKind::{Miss, NotANumber};
+use quorate_primitives::blocking;
 
 use crate::extract::RequestBody;
 use crate::key_request::{KeyRead, KeyWrite, ReadOutcome, read_key};

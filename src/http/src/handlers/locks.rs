@@ -4,14 +4,14 @@ use axum::extract::{FromRequestParts, State};
 use axum::http::Method;
 use axum::http::request::Parts;
 use quorate_auth::KeyAccess;
-use quorate_base::key::Key;
-use quorate_base::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_common::error::Error;
 use quorate_common::error::ErrorKind::{
     BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
 };
 use quorate_node::errors::invalid_value;
 use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -9,13 +9,13 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_auth::{KeyAccess, Right};
-use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::errors::invalid_value;
 use quorate_node::{
     KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,
     is_mirrored_part,
 };
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -1,12 +1,12 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
 use axum::extract::State;
-use quorate_base::key::NamespaceId;
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
 use quorate_node::errors::invalid_value;
+use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 

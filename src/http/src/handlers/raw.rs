@@ -56,7 +56,7 @@ async fn get(State(app): State<AppState>, read: KeyRead) -> ApiResult {
         ReadOutcome::Response(response) => Ok(response),
         ReadOutcome::Entry(_, found, lease) => {
             let is_heavy = crate::response::is_heavy(&found.entry);
-            Ok(quorate_base::blocking::compute_if(is_heavy, move || hit_response(found, lease)).await)
+            Ok(quorate_primitives::blocking::compute_if(is_heavy, move || hit_response(found, lease)).await)
         }
     }
 }

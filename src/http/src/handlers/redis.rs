@@ -4,10 +4,10 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use quorate_base::blocking;
-use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::JsonCommands;
+use quorate_primitives::blocking;
+use quorate_primitives::limits::HEAVY_STRING_BYTES;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

@@ -9,9 +9,9 @@ use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
 use quorate_auth::KeyAccess;
-use quorate_base::blocking;
 use quorate_common::error::{Error, Result};
 use quorate_node::{Consistency, Scan, ScanPage, Scope};
+use quorate_primitives::blocking;
 use serde::Serialize;
 
 use crate::AppState;

@@ -8,9 +8,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_auth::Caller;
-use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{Fence, WriteOk};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -60,7 +60,7 @@ struct Comparison {
 #[derive(Serialize)]
 struct TxnResponse {
     succeeded: bool,
-    group: quorate_base::GroupId,
+    group: quorate_primitives::GroupId,
     time_ms: u64,
     results: Vec<Box<RawValue>>,
 }

@@ -1,8 +1,8 @@
 //! The path parameters, query parameters and request headers of the API.
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
-use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_cluster::limits::REPORTED_KEYS_MAX;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 
 use self::Values::{Choice, Number, Pattern, Text};
 use crate::limits::SCAN_LIMIT_MAX;

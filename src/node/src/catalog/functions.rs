@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::codec::{Decoder, put_value};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::functions::Libraries;
+use quorate_primitives::codec::{Decoder, put_value};
 use quorate_state::command::{Condition, Content};
 use quorate_state::map::ValuePart;
 use tokio::sync::Semaphore;

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_auth::{Selector, User};
-use quorate_base::GroupId;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
-use quorate_base::limits::NAMESPACE_CATALOG_BYTES_MAX;
 use quorate_common::api_types::{NamespaceConfig, NamespaceView};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::limits::NAMESPACE_CATALOG_BYTES_MAX;
 use quorate_state::map::ValuePart;
 use tokio::time::{Instant, timeout_at};
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{Decoder, put_value};
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, GroupQuery, LeadershipProof, wire};
+use quorate_primitives::codec::{Decoder, put_value};
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Rejection, Reply, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 use serde::de::DeserializeOwned;

@@ -18,10 +18,10 @@ use quorate_auth::{
     Authenticator, AuthenticatorOptions, DEFAULT_USER, RegistryError, RuleContext, RuleError, User,
     UserRegistry, acl_file, new_token, root_token,
 };
-use quorate_base::blocking;
-use quorate_base::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_common::config::{Config, Secret};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::blocking;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_state::command::{Condition, Content};
 use quorate_state::map::{Entry, Lookup};
 use quorate_util::{clock, random};
@@ -427,7 +427,7 @@ async fn write_file(path: PathBuf, text: String) -> Result<()> {
 /// Returns the time at which a token that is created now expires, in ms since 1970.
 fn expiry(after: Duration) -> Result<u64> {
     let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-    let valid = 1..=quorate_base::limits::TTL_MS_MAX;
+    let valid = 1..=quorate_primitives::limits::TTL_MS_MAX;
     if !valid.contains(&after_ms) {
         return Err(invalid_value("a token's lifetime must be between 1 ms and 100 years"));
     }

@@ -13,10 +13,10 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_base::NodeId;
-use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::NodeId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     AcquireLock, Command, Condition, Fill, Rejection, RenewFillLease, Reply, Set, Tags,
 };

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::GroupId;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};

@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::mutant;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::mutant;
 use quorate_state::command::{
     AcquireLock, Branch, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };

@@ -19,12 +19,12 @@
 pub(crate) mod transfer;
 
 use bytes::Bytes;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::MIRROR_STAMPS;
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};

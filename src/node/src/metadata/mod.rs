@@ -10,9 +10,6 @@ pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
-use quorate_base::limits::GROUPS_MAX;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
 use quorate_common::config::online::Overrides;
 use quorate_common::error::Result;
@@ -20,6 +17,9 @@ use quorate_common::health::GroupHealth;
 use quorate_common::namespace::{
     EvictionPolicy, KeyspaceEventFlags, NamespaceCatalog, NamespaceSettings, ReplicationMode,
 };
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_primitives::limits::GROUPS_MAX;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{NamespaceEpochs, NamespaceTable, SlotSet, TtlPolicies};
 use quorate_util::clock::wall_ms;
@@ -811,7 +811,7 @@ mod tests {
     fn every_slot_has_a_group() {
         let metadata = bootstrap(3, 8).initial_metadata();
         assert!(
-            (0..quorate_base::slot::SLOTS)
+            (0..quorate_primitives::slot::SLOTS)
                 .all(|slot| metadata.group_of(slot).is_some_and(|group| group <= 8))
         );
     }

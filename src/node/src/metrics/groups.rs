@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::api_types::{GroupView, ReplicaView};
 use quorate_common::metrics::Scrape;
 use quorate_group::{AppendTimes, Group};
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::MapStats;
 
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {

@@ -201,8 +201,8 @@ impl ProtocolTable {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::{DEFAULT_NAMESPACE, Key};
     use quorate_common::error::{Error, ErrorKind};
+    use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
     use quorate_state::command::{Condition, Delete, Rejection};
 
     use super::*;

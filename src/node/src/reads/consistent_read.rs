@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
-use quorate_base::GroupId;
-use quorate_base::key::Key;
-use quorate_base::limits::GROUPS_MAX;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::GROUPS_MAX;
 use quorate_state::command::Condition;
 use quorate_state::map::Revision;
 use tokio::time::Instant;

@@ -4,12 +4,12 @@
 //! The leader keeps its clone until the fetch is released, so that a later fetch needs only the changes.
 
 use bytes::Bytes;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::{Decoder, put_option};
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, LeadershipProof, wire};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::codec::{Decoder, put_option};
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter};
 use quorate_state::command::Content;
 use quorate_state::map;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::GroupId;
 use quorate_group::Group;
+use quorate_primitives::GroupId;
 use tokio::time::Instant;
 
 /// For each group, a group time in ms, and when this node learned it.

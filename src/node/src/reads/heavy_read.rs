@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
-use quorate_base::limits::{HEAVY_READ_BYTES, REPLY_BYTES_MAX};
-use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput, wire};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{HEAVY_READ_BYTES, REPLY_BYTES_MAX};
+use quorate_primitives::{GroupId, blocking};
 use quorate_state::chunk::Value;
 use quorate_state::collection::Selection;
 use quorate_state::command::Content;

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use quorate_base::GroupId;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
-use quorate_base::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
-use quorate_base::slot::{SLOTS, Slot, slot_of_prefix};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
+use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
+use quorate_primitives::slot::{SLOTS, Slot, slot_of_prefix};
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
 use quorate_util::random;
 use tokio::time::Instant;

@@ -7,13 +7,13 @@ use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::{GroupId, blocking};
 use quorate_common::client_memory::{are_evictions_pending, current_client_buffer, wait_for_evictions};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::trace;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
+use quorate_primitives::{GroupId, blocking};
 use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Entry, Lookup, client_namespace};
 use tokio::time::Instant;

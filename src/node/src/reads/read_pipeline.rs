@@ -96,7 +96,7 @@ fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &Read
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::GroupId;
+    use quorate_primitives::GroupId;
 
     use quorate_state::map::Revision;
 

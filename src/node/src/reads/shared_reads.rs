@@ -12,9 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::limits::{GROUPS_MAX, HEAVY_READ_BYTES};
-use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::batching::{Batches, Execution};
 use quorate_common::client_memory::wait_for_evictions;
 use quorate_common::config::read_consistency::Consistency;
@@ -22,6 +19,9 @@ use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndex, ReadIndexRequest, wire};
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::limits::{GROUPS_MAX, HEAVY_READ_BYTES};
+use quorate_primitives::{GroupId, NodeId, mutant, task};
 use quorate_state::map::Lookup;
 use tokio::time::{Instant, timeout_at};
 

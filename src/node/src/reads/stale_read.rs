@@ -11,10 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_base::key::Key;
-use quorate_base::limits::GROUPS_MAX;
-use quorate_base::{GroupId, task};
 use quorate_group::{Group, GroupQuery, QueryResult};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::GROUPS_MAX;
+use quorate_primitives::{GroupId, task};
 use quorate_state::map::Revision;
 use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout};

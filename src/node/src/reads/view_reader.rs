@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::wire;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_transport::peer::{Lane, Service};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;

@@ -3,11 +3,11 @@
 //! Both are atomic and linearizable within a group, but each group applies its share independently.
 
 use futures_util::future::join_all;
-use quorate_base::GroupId;
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::slot_of_prefix;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::slot_of_prefix;
 use quorate_state::command::{Command, Flush, Invalidate, Invalidation, Rejection, Reply};
 use quorate_state::map::SlotSet;
 use quorate_util::outcome::Outcome;

@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use quorate_base::{GroupId, mutant};
 use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::client_memory::current_client_buffer;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
+use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
+use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::{Access, Command, Growth, Reply, Txn};
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;

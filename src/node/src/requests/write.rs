@@ -1,10 +1,10 @@
 //! Sends the commands of a pipeline that fit into one log entry to their group.
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, UsedNamespaces};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Replies, Reply};
 use tokio::task::yield_now;
 use tokio::time::Instant;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{CallError, Health, Lane, Service};
 
 use super::Router;

@@ -9,9 +9,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use quorate_base::GroupId;
-use quorate_base::key::{NUMBERED_NAMESPACES, NamespaceId};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::{NUMBERED_NAMESPACES, NamespaceId};
 use tokio::time::{Instant, sleep};
 
 use super::{Router, wait_deadline};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, Group, GroupQuery};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{TxnId, decode_commands};
 use quorate_state::map::TtlMap;
 

@@ -3,12 +3,12 @@
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
-use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::trace::RequestTrace;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
+use quorate_primitives::key::Key;
 use quorate_state::map::{
     KeyPage, SlotSpan, entry, lookup, part, put_entry, put_lookup, put_part, slot_spans,
 };

@@ -6,9 +6,6 @@ use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use quorate_base::codec::Decoder;
-use quorate_base::key::Key;
-use quorate_base::slot::SLOTS;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_common::trace::{Protocol, RequestTrace};
@@ -16,6 +13,9 @@ use quorate_group::{
     Batch, ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, QueryResult,
     WatchedKeys,
 };
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{
     Condition, Content, ProposalId, ProposalTag, Rejection, Replies, Reply, Sender, Written, put_replies,
 };

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, blocking};
 use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, blocking};
 use quorate_state::chunk::Value;
 use quorate_state::command::Content;
 use quorate_state::map::{Lookup, TtlMap};

@@ -8,9 +8,9 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
+use quorate_primitives::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::{BootstrapPlan, random_id};

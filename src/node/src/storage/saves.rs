@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_base::{GroupId, task};
+use quorate_primitives::{GroupId, task};
 use quorate_util::clock::wall_ms;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_u64};
-use quorate_base::{GroupId, NodeId, task};
 use quorate_group::{Destination, NeedsSnapshot, Repair, SnapshotReceiver, wire};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
+use quorate_primitives::{GroupId, NodeId, task};
 use quorate_transport::peer::{CallError, CallOrigin, Lane, Responder, Service};
 
 use crate::errors::conflict;

@@ -34,10 +34,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::{GroupId, blocking};
 use quorate_common::metrics::Scrape;
 use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
+use quorate_primitives::{GroupId, blocking};
 use quorate_snapshots::disk_bytes_for;
 use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, sleep};

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_base::NodeId;
-use quorate_base::codec::{Decoder, put_value};
 use quorate_group::wire;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{Decoder, put_value};
 use quorate_state::command::TxnId;
 
 use crate::limits::TXN_OVERDUE;

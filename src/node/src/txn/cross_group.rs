@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use quorate_base::key::Key;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn,
 };

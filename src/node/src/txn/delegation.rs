@@ -5,8 +5,8 @@
 //! replies or fences the commit.
 
 use bytes::Bytes;
-use quorate_base::GroupId;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::GroupId;
 use quorate_state::command::{ProposalTag, Replies, Reply};
 use tokio::time::Instant;
 

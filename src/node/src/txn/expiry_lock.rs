@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::Result;
 use quorate_group::Batch;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Get, Prepare, Reply, Txn, TxnId};
 use quorate_state::map::ValuePart;
 use quorate_util::random;

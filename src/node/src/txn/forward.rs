@@ -11,10 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
-use quorate_base::{GroupId, NodeId, mutant, task};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::wire;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
+use quorate_primitives::{GroupId, NodeId, mutant, task};
 use quorate_state::command::{
     DelegatedResult, ProposalTag, Replies, decode_commands, encode_commands, put_replies, replies,
 };

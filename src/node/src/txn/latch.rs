@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::codec::put_value;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::error::Result;
 use quorate_group::{Group, LatchId, LatchTicket, wire};
+use quorate_primitives::codec::put_value;
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{Lane, Responder, Transport};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_group::{Batch, Group, wire};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_state::command::{Command, Prepare, TxnId, decode_commands, encode_commands};
 
 use super::Coordinator;

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_base::{GroupId, task};
 use quorate_common::batching::{BatchFault, retry_size};
 use quorate_common::error::{Error, ErrorKind};
+use quorate_primitives::{GroupId, task};
 use quorate_state::command::{Rejection, Replies, Reply, TxnId};
 use quorate_util::random;
 use tokio::sync::{Notify, oneshot};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
 use quorate_common::error::Error;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Command, Condition, Delegated, DelegatedResult, ProposalTag, Replies, Reply, Txn, TxnId,
 };

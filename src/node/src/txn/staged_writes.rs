@@ -2,10 +2,10 @@
 //!
 //! The values stay staged after a conflict, and the next attempt sends only what has changed.
 
-use quorate_base::blocking;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::key::Key;
 use quorate_common::error::Result;
+use quorate_primitives::blocking;
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::key::Key;
 use quorate_state::chunk::{Value, ValueWriter};
 use quorate_state::command::{Command, Content, Expiry, StageStart, Txn};
 use tokio::time::Instant;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::{GroupId, mutant};
 use quorate_common::error::Error;
+use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::Replies;
 use quorate_util::outcome::Outcome;
 

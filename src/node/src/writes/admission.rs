@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::key::NamespaceId;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::online::Capacity;
 use quorate_common::config::resource_plan::log_cache_bytes;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::rate_limit::RateLimiter;
 use quorate_group::{Batch, Group};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
 use quorate_util::clock;

@@ -3,12 +3,12 @@
 //! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so
 //! it is atomic and exactly-once like any other write.
 
-use quorate_base::GroupId;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::{Batch, Group};
+use quorate_primitives::GroupId;
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::chunk::ValueWriter;
 use quorate_state::command::{
     ApplyStaged, Command, Growth, Rejection, Replies, Reply, StageStart, decode_commands,

@@ -9,7 +9,7 @@ pub(crate) mod staging;
 mod tests;
 mod write_batch;
 
-use quorate_base::GroupId;
+use quorate_primitives::GroupId;
 use quorate_state::command::TxnId;
 pub use write_batch::Writer;
 

@@ -1,11 +1,11 @@
 //! Sends a write with this node's view of its namespaces, and again if its group has another view
 //! (`docs/design/metadata.md`).
 
-use quorate_base::GroupId;
-use quorate_base::key::NamespaceId;
 use quorate_common::error::Result;
 use quorate_common::namespace::ReplicationMode;
 use quorate_group::Batch;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::command::{Rejection, Replies, Reply};
 use tokio::time::Instant;
 

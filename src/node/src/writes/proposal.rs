@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 
 use parking_lot::Mutex;
-use quorate_base::codec::Decoder;
-use quorate_base::{GroupId, NodeId, mutant};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Batch, Contended, ProposeError};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::{GroupId, NodeId, mutant};
 use quorate_state::command::{
     Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
 };

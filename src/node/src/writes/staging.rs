@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::{STAGED_IMPORTS_MAX, STAGED_VALUES_MAX};
-use quorate_base::{GroupId, blocking};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{STAGED_IMPORTS_MAX, STAGED_VALUES_MAX};
+use quorate_primitives::{GroupId, blocking};
 use quorate_state::chunk::{ValueWriter, is_last};
 use quorate_state::command::{Command, Rejection, Reply, Stage, StageStart, TxnId};
 use quorate_util::random;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_base::codec::DecodeError;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ProposeError;
+use quorate_primitives::codec::DecodeError;
 use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 

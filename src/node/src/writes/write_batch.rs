@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
-use quorate_base::{GroupId, task};
 use quorate_common::batching::{BatchFault, Batches, Execution, retry_size};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_common::trace;
 use quorate_common::trace::{Protocol, RequestContext, RequestTimings, RequestTrace, TARGET};
 use quorate_group::Batch;
+use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
+use quorate_primitives::{GroupId, task};
 use quorate_state::command::{ApplyStaged, Replies, Reply, Stage};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
@@ -255,7 +255,7 @@ mod tests {
     use std::slice;
 
     use bytes::Bytes;
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
     use quorate_state::command::{Command, Condition, Delete, Prepare, Txn, TxnId};
 
     use super::*;

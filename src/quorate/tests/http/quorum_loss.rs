@@ -1,6 +1,6 @@
 //! Behaviour without a quorum: clear errors, accurate write outcomes, and only local reads.
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, HttpResponse, data_groups, default_request_timeout, eventually};

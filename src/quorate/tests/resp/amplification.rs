@@ -1,7 +1,7 @@
 //! Amplification: short requests that would produce huge replies or store a lot of data.
 
-use quorate_base::limits::REPLY_BYTES_MAX;
 use quorate_commands::planners::commands;
+use quorate_primitives::limits::REPLY_BYTES_MAX;
 
 use crate::support::{Cluster, Process, Redis, eventually, request};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use tokio::task::JoinSet;
 
 use crate::support::{Cluster, Redis, eventually};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::limits::HEAVY_READ_BYTES;
+use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_redis_server::limits::BLOCKED_CLIENTS_ACTIVE_MAX;
 
 use crate::support::{Cluster, Namespace, Redis, request};

@@ -1,6 +1,6 @@
 //! Pipelines while one group is down, and another one has its quorum.
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use crate::support::{Cluster, Redis, default_request_timeout, eventually, request};
 

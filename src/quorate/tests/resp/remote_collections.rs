@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use quorate_base::key::Key;
-use quorate_base::limits::SMALL_COLLECTION_BYTES_MAX;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions::{self, MicroOp, Transaction};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::SMALL_COLLECTION_BYTES_MAX;
 
 use crate::support::{Cluster, Redis};
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use crate::support::{AuthCluster, Cluster, Namespace, Redis, eventually};
 

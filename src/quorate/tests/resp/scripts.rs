@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use crate::support::{Cluster, Namespace, Redis, eventually};
 

@@ -1,6 +1,6 @@
 //! Commands that store the result of a set operation, in the log and outside it.
 
-use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, MEMBER_WORK_BYTES};
+use quorate_primitives::limits::{COMMAND_WORK_BYTES_MAX, MEMBER_WORK_BYTES};
 
 use crate::support::{Cluster, Redis, request};
 

@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use quorate_base::key::Key;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_cluster::{ClusterNode, GroupChange};
 use quorate_common::api_types::OperationState;
 use quorate_group::{Batch, Group};
+use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
 use quorate_state::command::{
     Command, Condition, Copy, Delete, Finish, Get, Import, Invalidate, Invalidation, Prepare, Reply, Txn,

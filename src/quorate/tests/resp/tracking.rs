@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use tokio::time::timeout;
 
 use crate::support::{Cluster, Redis, eventually, request};

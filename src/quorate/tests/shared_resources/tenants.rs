@@ -1,7 +1,7 @@
 //! Pools that all tokens share.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{CopiedKey, Entry};

@@ -20,12 +20,12 @@ pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
 /// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low
 /// value limit does not lower it.
 pub(crate) const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
-    let ceiling = quorate_base::limits::VALUE_BYTES_CEILING;
+    let ceiling = quorate_primitives::limits::VALUE_BYTES_CEILING;
     (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
 }
 /// Maximum bytes of intermediate results of a composite command such as `SORT` or `GEOSEARCHSTORE`, which may
 /// read a collection twice.
-pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
+pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_primitives::limits::REPLY_BYTES_MAX;
 /// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern.
 pub const GLOB_WILDCARDS_MAX: usize = 4096;
 /// Maximum bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching

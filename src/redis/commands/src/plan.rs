@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::{Key, NamespaceId};
 pub use quorate_common::Few;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{AcquireLock, Command, Reply};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;

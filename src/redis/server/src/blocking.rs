@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_cluster::{ClusterNode, FollowerCount};
 use quorate_commands::errors;
 use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
+use quorate_primitives::key::{Key, NamespaceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 

@@ -4,13 +4,13 @@
 //! whatever needs intermediate results or much time. A script always has an overlay.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::IMPORT_EXPANSION_MAX;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Property, Spec};
 use quorate_common::client_memory::MemoryCharge;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::IMPORT_EXPANSION_MAX;
 use quorate_state::command::Command;
 use quorate_state::rdb::RdbValue;
 

@@ -9,9 +9,9 @@ mod subcommand_specs;
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use quorate_base::integer::parse_integer;
 use quorate_commands::planners::spec::{DataCommand, KeyPositions, Property, Spec};
 use quorate_commands::protocol::parse::Frame;
+use quorate_primitives::integer::parse_integer;
 
 use crate::limits::RESP_RUN_TXN_COMMANDS_MAX;
 

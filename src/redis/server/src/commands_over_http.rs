@@ -9,8 +9,6 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quorate_auth::Caller;
-use quorate_base::blocking;
-use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_commands::errors;
 use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::Property;
@@ -19,6 +17,8 @@ use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Error;
 use quorate_common::trace;
 use quorate_node::{JsonCommands, KeyEventBatch, RedisCommands};
+use quorate_primitives::blocking;
+use quorate_primitives::limits::HEAVY_READ_BYTES;
 use serde_json::{Value as Json, json};
 
 use crate::connection::Registration;

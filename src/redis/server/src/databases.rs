@@ -2,11 +2,11 @@
 //! and knows only the range of numbers, so the gaps in that range are checked here.
 
 use bytes::Bytes;
-use quorate_base::key::NamespaceId;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::planners::args::small_integer;
 use quorate_commands::protocol::Value;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::command::Command;
 
 use crate::command_table::{CommandKind, ServerCommand};

@@ -4,8 +4,6 @@
 //! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
 //! node leads, because Redis Cluster clients query every node.
 
-use quorate_base::key::Key;
-use quorate_base::limits::SCAN_KEYS_MAX;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{AccessStatistic, Context, KeyspaceOp, ScanPlan};
 use quorate_commands::planners::glob::Glob;
@@ -15,6 +13,8 @@ use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::SCAN_KEYS_MAX;
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
@@ -180,7 +180,7 @@ impl Matched {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::DEFAULT_NAMESPACE;
+    use quorate_primitives::key::DEFAULT_NAMESPACE;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use quorate_transport::limits::FRAME_BYTES_MAX;
 pub const RESP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of one connection's commands that are executed as a batch: as many as fit into one Raft log
 /// entry.
-pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_base::limits::BATCH_COMMANDS_MAX;
+pub const RESP_BATCH_COMMANDS_MAX: usize = quorate_primitives::limits::BATCH_COMMANDS_MAX;
 /// Maximum number of one connection's writes in a batch that may each need a cross-group transaction of their
 /// own, such as `RENAME`. They may wait for each other, and share a deadline.
 pub const RESP_BATCH_TXNS_MAX: usize = 16;
@@ -22,7 +22,7 @@ pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
 /// groups, so a larger `DEL` is executed in parts.
 pub const ATOMIC_DELETE_KEYS_MAX: usize = 100_000;
 /// Maximum total length of those keys. It leaves room for their encoding in one proposal.
-pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_base::limits::VALUE_BYTES_CEILING / 2;
+pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_primitives::limits::VALUE_BYTES_CEILING / 2;
 /// The number of conflicts after which a pop from several keys is executed like a script, which can latch
 /// them.
 pub const POP_CONFLICTS_MAX: usize = 2;
@@ -55,7 +55,7 @@ pub const RESP_PIPELINE_WAIT_MAX: Duration = Duration::from_millis(100);
 pub const RESP_READ_BYTES: usize = 16 << 10;
 /// Maximum read-ahead on a connection before its commands are executed, in bytes. Slightly less than one Raft
 /// log entry.
-pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_base::limits::BATCH_BYTES_TARGET - RESP_READ_BYTES;
+pub const RESP_READ_AHEAD_BYTES_MAX: usize = quorate_primitives::limits::BATCH_BYTES_TARGET - RESP_READ_BYTES;
 /// Maximum number of unused buffers that a thread keeps, for its connections to share.
 pub const RESP_POOLED_BUFFERS_MAX: usize = 128;
 /// Largest unused buffer that a thread keeps, in bytes.
@@ -103,7 +103,8 @@ pub const RESP_WATCHED_BYTES_MAX: usize = 64 << 20;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_TTL: Duration = Duration::from_millis(20);
 
-const _: () = assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + quorate_base::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
+const _: () =
+    assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + quorate_primitives::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
 /// The table of tracked keys uses at most `client-memory-max` divided by this number.
 pub const TRACKING_MEMORY_DIVISOR: usize = 4;
 /// With this many bytes of unsent replies, a connection reads no more commands.
@@ -165,7 +166,7 @@ pub const RESP_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 pub const READ_ONLY_RUNS_MAX: usize = 3;
 /// The most heavy reads of collections that one user may have in progress on a node: half of those of all
 /// clients.
-pub const HEAVY_READS_PER_USER_MAX: usize = quorate_base::limits::SLICED_JOBS_MAX / 2;
+pub const HEAVY_READS_PER_USER_MAX: usize = quorate_primitives::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts with the same first key that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
 /// Number of a cross-group script's first keys by which it can join the queue of other scripts.
@@ -185,7 +186,7 @@ pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
 pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
 /// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker
 /// thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
-pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_base::limits::REPLY_BYTES_MAX;
+pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_primitives::limits::REPLY_BYTES_MAX;
 /// How much later than its deadline a command on large collections, or the transfer of a script's result, may
 /// end.
 pub const SCRIPT_EXTENSION_MAX: Duration = Duration::from_secs(45);
@@ -193,7 +194,7 @@ pub const SCRIPT_EXTENSION_MAX: Duration = Duration::from_secs(45);
 pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of writes and messages that a script or a transaction buffers until its commit. It fits one
 /// value of the largest size.
-pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_base::limits::REPLY_BYTES_MAX;
+pub const SCRIPT_WRITE_BYTES_MAX: usize = quorate_primitives::limits::REPLY_BYTES_MAX;
 /// Bytes of replies after which no further script joins a batch.
 pub const SCRIPT_BATCH_REPLY_BYTES_MAX: usize = 8 << 20;
 /// The period over which `INFO` computes its `instantaneous_` rates.

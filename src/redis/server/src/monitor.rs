@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use quorate_auth::Caller;
-use quorate_base::key::NamespaceId;
 use quorate_commands::command_info;
 use quorate_commands::plan::Context;
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::parse::Frame;
+use quorate_primitives::key::NamespaceId;
 
 use crate::acl::rules::may_subscribe;
 use crate::command_table::{self, CommandKind, ServerCommand, TopicKind};

@@ -5,9 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
-use quorate_base::slot::{Slot, slot_of};
 use quorate_commands::command_info;
 use quorate_commands::plan::{Context, KeyspaceOp, Plan, WaitPlan};
 use quorate_commands::planners::args::is_keyword;
@@ -15,6 +12,9 @@ use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::config::Consistency;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::{Slot, slot_of};
 use quorate_state::command::Command;
 
 use crate::classify::is_slow_to_plan;

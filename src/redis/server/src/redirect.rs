@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_base::slot::{Slot, slot_of};
 use quorate_cluster::{ClusterNode, ServedSlots, Topology};
 use quorate_commands::errors;
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
+use quorate_primitives::slot::{Slot, slot_of};
 use tokio::time::Instant;
 
 use crate::limits::RESP_TOPOLOGY_TTL;

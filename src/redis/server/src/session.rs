@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_auth::Caller;
-use quorate_base::GroupId;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_commands::errors;
 use quorate_commands::plan::Context;
 use quorate_commands::planners::spec::Property;
@@ -19,6 +17,8 @@ use quorate_commands::protocol::{Value, encode};
 use quorate_common::client_memory::MemoryCharge;
 use quorate_common::config::{Config, Consistency};
 use quorate_common::trace::SlowRequest;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
 use quorate_state::command::Condition;
 use quorate_transport::admission::Ticket;
 use quorate_util::{clock, random};

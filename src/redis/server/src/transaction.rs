@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_auth::Denied;
-use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
 use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
@@ -25,6 +24,7 @@ use quorate_common::config::Consistency;
 use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::put_varint;
-use quorate_base::slot::Slot;
 use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_client::{ApiRequest, ApiResponse, Client, ClientError};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::codec::put_varint;
+use quorate_primitives::slot::Slot;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::TxnId;
@@ -365,8 +365,8 @@ pub(crate) async fn call_with_retries(
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::codec::Decoder;
-    use quorate_base::key::Key;
+    use quorate_primitives::codec::Decoder;
+    use quorate_primitives::key::Key;
     use quorate_state::map::copied_keys;
 
     use super::*;

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use hyper::Method;
-use quorate_base::codec::put_bytes;
 use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn;
 use quorate_client::{ApiRequest, Client, ClientError, encode};
+use quorate_primitives::codec::put_bytes;
 
 /// Loads a library, given as its code with the shebang. Unless `replaces` is set, an existing library with
 /// the same name is kept, with a warning.

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn_labelled};
 use quorate_cli_io::signals::Signals;
 use quorate_cli_io::text_format::plural;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::CopiedKey;
 use tokio::time::{Instant, timeout};
 

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::progress::Counter;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::{RdbItem, RdbKey, RdbReader, RdbValue};

@@ -7,12 +7,12 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_base::key::NamespaceId;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Format, notice, warn_labelled};
 use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_cli_io::text_format::plural;
 use quorate_cluster::backup_repository::BackupStorage;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::RdbItem;
 use quorate_util::clock::wall_ms;

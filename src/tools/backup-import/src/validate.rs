@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::key::NUMBERED_NAMESPACES;
-use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn_labelled;
+use quorate_primitives::key::NUMBERED_NAMESPACES;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 

@@ -1,7 +1,6 @@
 //! `quorate group` and `quorate slots`: manage the cluster's Raft groups and the slots that they own.
 
 use hyper::Method;
-use quorate_base::{GroupId, NodeId};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
@@ -9,6 +8,7 @@ use quorate_cli_io::output::{confirm, confirm_unless, needs_confirmation};
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, ids};
 use quorate_cluster::limits::GROUPS_ADDED_MAX;
 use quorate_common::api_types::GroupView;
+use quorate_primitives::{GroupId, NodeId};
 use serde_json::json;
 
 use crate::operation;

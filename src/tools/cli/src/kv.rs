@@ -98,7 +98,7 @@ pub(crate) fn text(value: &RawValue) -> String {
 }
 
 /// The length of the longest value read from stdin, in bytes. It is more than any node accepts.
-const STDIN_BYTES_MAX: u64 = quorate_base::limits::VALUE_BYTES_CEILING as u64 + 1;
+const STDIN_BYTES_MAX: u64 = quorate_primitives::limits::VALUE_BYTES_CEILING as u64 + 1;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetArgs {

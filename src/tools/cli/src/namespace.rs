@@ -2,7 +2,6 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_base::key::NUMBERED_NAMESPACES;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
@@ -13,6 +12,7 @@ use quorate_common::config::{ConfigError, units};
 use quorate_common::namespace::{
     EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
 };
+use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_util::redact::redact_url;
 use serde_json::{Value, json};
 

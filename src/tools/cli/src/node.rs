@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hyper::Method;
-use quorate_base::NodeId;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
@@ -13,6 +12,7 @@ use quorate_cli_io::text_format::plural;
 use quorate_cluster::limits::META_VOTERS_TARGET;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
 use quorate_common::health::named;
+use quorate_primitives::NodeId;
 use quorate_util::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;

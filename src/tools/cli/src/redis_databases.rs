@@ -1,8 +1,8 @@
 //! Which namespaces an RDB export or a mirror copies, and into which databases of the Redis.
 
 use quorate_backup_import::IMPORTS;
-use quorate_base::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_node::{MIRROR_CURSORS, MIRROR_STAMPS};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 
 /// The namespaces that are copied to a Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

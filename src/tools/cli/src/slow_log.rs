@@ -1,12 +1,12 @@
 //! `quorate slowlog`: shows the slow operations of all nodes.
 
-use quorate_base::NodeId;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
 use quorate_cli_io::text_format::Table;
 use quorate_common::trace::SlowLogEntry;
+use quorate_primitives::NodeId;
 use quorate_util::clock::wall_ms;
 use serde_json::json;
 

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_base::NodeId;
 use quorate_common::task_supervision::{TaskMonitor, poll_only_when_woken};
+use quorate_primitives::NodeId;
 use quorate_util::random;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

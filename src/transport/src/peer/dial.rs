@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::io::AsyncWriteExt;
 
 use super::connection::{CloseReason, FrameReader};

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::io::AsyncWriteExt as _;
 
 use super::connection::CloseReason;

@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use quorate_base::{NodeId, mutant};
+use quorate_primitives::{NodeId, mutant};
 
 use super::Lane;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 
 use super::context::TransportContext;
 use super::dial::FirstHop;

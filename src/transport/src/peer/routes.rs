@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_base::{NodeId, mutant};
+use quorate_primitives::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::options::{

@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use super::context::TransportContext;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_base::NodeId;
-use quorate_base::codec::{Decoder, put_value};
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{Decoder, put_value};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -260,7 +260,7 @@ impl StatusExchange {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::simulation::TestRng;
+    use quorate_primitives::simulation::TestRng;
 
     use super::super::routes::Route;
     use super::*;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::key::Key;
 use quorate_checker::history::Outcome;
 use quorate_checker::transactions::{MicroOp, Transaction};
 use quorate_cluster::ClusterNode;
+use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};
 use quorate_state::map::Entry;
 use tokio::time::Instant;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_base::key::Key;
 use quorate_checker::history::{Consistency, Input};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Incr, Txn};
 use tokio::time::Instant;
 

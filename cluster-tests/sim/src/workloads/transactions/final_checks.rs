@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_base::limits::STAGED_VALUE_TTL_MS;
 use quorate_checker::history::Outcome;
+use quorate_primitives::limits::STAGED_VALUE_TTL_MS;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 

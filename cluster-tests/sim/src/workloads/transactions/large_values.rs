@@ -5,10 +5,10 @@
 //! appended, so the history checker detects a partial value as well as a stale one.
 
 use bytes::Bytes;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply};
 use quorate_state::command::{
     Append, Command, Condition, Content, Copy, Delete, OnCollection, Rejection, Rename, Reply,

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
-use quorate_base::limits::VALUE_BYTES_CEILING;
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, Result};
 use quorate_node::{Delegation, Latches, ReadOk, WriteOk};
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};
 use quorate_state::map::Entry;
 use tokio::time::{Instant, sleep};

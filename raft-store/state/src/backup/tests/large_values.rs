@@ -1,6 +1,6 @@
 //! Values that span several pages or import requests.
 
-use quorate_base::limits::{BACKUP_PAGE_BYTES, CHUNK_BYTES};
+use quorate_primitives::limits::{BACKUP_PAGE_BYTES, CHUNK_BYTES};
 
 use super::*;
 use crate::chunk::{Value, ValueAssembler};

@@ -3,8 +3,8 @@ mod round_trip;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::key::{IDEMPOTENCY_RECORDS, Key};
-use quorate_base::slot::{SLOTS, Slot};
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
+use quorate_primitives::slot::{SLOTS, Slot};
 
 use super::*;
 use crate::command::arbitrary::{cases, commands, packed};

@@ -2,8 +2,8 @@
 //! include `RESTORE` and imports of mutated payloads, and the edge values of stream IDs and counters.
 
 use proptest::sample::{Index, select};
-use quorate_base::codec::Decoder;
-use quorate_base::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::limits::{IMPORTED_VERSION_MAX, SNAPSHOT_CHUNK_BYTES_MAX, TXN_PREPARED_BYTES_MAX};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::codec::put_bytes;
+use quorate_primitives::codec::put_bytes;
 
 use super::{
     ItemPage, PageRun, PagedList, RUN_PAGES_MAX, items_in, merge_small_pages, split_evenly, split_into_runs,

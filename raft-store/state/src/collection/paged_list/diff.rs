@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_base::limits::DIFF_WINDOW_ITEMS;
+use quorate_primitives::limits::DIFF_WINDOW_ITEMS;
 
 use super::PagedList;
 

@@ -10,7 +10,7 @@ mod trim;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_varint};
+use quorate_primitives::codec::{DecodeError, Decoder, put_varint};
 
 use self::entries::state_error;
 use self::group_tables::{ConsumerGroup, GroupTables};

@@ -1,6 +1,6 @@
 //! The byte budgets of a command, a transaction and a log entry.
 
-use quorate_base::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, WORK_BYTES_MAX};
+use quorate_primitives::limits::{ENTRY_BUDGET_BYTES, REPLY_BYTES_MAX, WORK_BYTES_MAX};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand};

@@ -1,6 +1,6 @@
 //! Tests of cross-group commits, from the perspective of one group.
 
-use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
+use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXNS_DECIDED_MAX};
 
 use super::prepare_equivalence::grant_lease;
 use super::*;

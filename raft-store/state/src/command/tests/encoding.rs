@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::codec::put_value;
-use quorate_base::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, KEY_BYTES_MAX};
-use quorate_base::slot::SLOTS;
+use quorate_primitives::codec::put_value;
+use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, KEY_BYTES_MAX};
+use quorate_primitives::slot::SLOTS;
 use serde::Serialize;
 
 use super::*;

@@ -15,7 +15,7 @@ mod ttl_policy;
 mod txn;
 
 use bytes::Bytes;
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::*;
 use crate::map::{Entry, Lookup, TtlMap};

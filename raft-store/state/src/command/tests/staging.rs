@@ -1,6 +1,6 @@
 //! Tests of staged values, and of large values in prepared transactions and snapshots.
 
-use quorate_base::limits::{STAGED_VALUE_TTL_MS, TXN_PREPARED_BYTES_MAX};
+use quorate_primitives::limits::{STAGED_VALUE_TTL_MS, TXN_PREPARED_BYTES_MAX};
 
 use super::*;
 use crate::chunk::tests::collection_of;

@@ -1,6 +1,6 @@
 //! Tests of commands that store the result of a set operation.
 
-use quorate_base::limits::{COMMAND_WORK_BYTES_MAX, MEMBER_WORK_BYTES};
+use quorate_primitives::limits::{COMMAND_WORK_BYTES_MAX, MEMBER_WORK_BYTES};
 
 use super::*;
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply, Combination, SetOperation};

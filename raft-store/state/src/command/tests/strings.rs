@@ -1,6 +1,6 @@
 //! Tests of the bit field, bitwise and HyperLogLog commands.
 
-use quorate_base::limits::COMMAND_WORK_BYTES_MAX;
+use quorate_primitives::limits::COMMAND_WORK_BYTES_MAX;
 
 use super::*;
 use crate::hyperloglog::REGISTERS;

@@ -1,6 +1,6 @@
 //! Single-group transaction tests: watched keys guard all commands, which then succeed or fail individually.
 
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::*;
 use crate::map::SlotSet;

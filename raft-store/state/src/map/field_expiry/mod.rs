@@ -11,8 +11,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     EXPIRED_FIELDS_REMOVED_PER_COMMAND, EXPIRED_FIELDS_REMOVED_PER_ENTRY, EXPIRED_HASHES_PER_ENTRY,
     EXPIRED_REMOVED_PER_COMMAND,
 };

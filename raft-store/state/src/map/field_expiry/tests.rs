@@ -1,7 +1,7 @@
 //! Tests of the rules of field expiry that the reference model does not reach.
 
 use bytes::Bytes;
-use quorate_base::limits::EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
+use quorate_primitives::limits::EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
 
 use super::*;
 use crate::chunk::{Value, ValueAssembler, ValueWriter};

@@ -19,10 +19,12 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_COMMANDS_MAX, DEADLINE_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING};
-use quorate_base::mutant;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
+    BATCH_COMMANDS_MAX, DEADLINE_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING,
+};
+use quorate_primitives::mutant;
 
 use super::keyspace::BulkLoad;
 use super::{

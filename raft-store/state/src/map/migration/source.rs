@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use quorate_base::key::Key;
-use quorate_base::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_BYTES_MAX, DIRTY_KEYS_MAX};
-use quorate_base::slot::{SLOTS, Slot};
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{BATCH_BYTES_TARGET, DIRTY_KEYS_BYTES_MAX, DIRTY_KEYS_MAX};
+use quorate_primitives::slot::{SLOTS, Slot};
+use quorate_primitives::{GroupId, mutant};
 
 use crate::command::{Rejection, TxnId};
 use crate::map::{CopiedKey, KeyLocation, Keyspace, Position, SlotSet, SlotTable, Slots, Transactions};

@@ -2,7 +2,7 @@
 //! are tested against vectors, maps and Redis.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use super::Model;
 use crate::collection::{Collection, CollectionKind, CollectionReply};

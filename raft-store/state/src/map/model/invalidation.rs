@@ -1,8 +1,8 @@
 //! Invalidations and idempotent requests in the reference model.
 
-use quorate_base::codec::Decoder;
-use quorate_base::key::FILL_LEASES;
-use quorate_base::limits::IDEMPOTENCY_TTL_MS;
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::FILL_LEASES;
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 
 use super::*;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use collections::{is_collection, is_of};
 use migration::check_copied;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use txn::ModelTxn;
 
 use super::record::INLINE_VALUE_BYTES_MAX;

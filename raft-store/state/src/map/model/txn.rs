@@ -1,6 +1,6 @@
 //! Cross-group transactions in the reference model.
 
-use quorate_base::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
+use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests that the record encoding is stable, reversible and canonical.
 
 use proptest::prelude::*;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use super::*;
 use crate::collection::CollectionKind;

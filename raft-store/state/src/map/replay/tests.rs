@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use crate::command::arbitrary::{cases, commands, key};
 use crate::command::{

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
-use quorate_base::limits::{
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
+use quorate_primitives::limits::{
     DETACHED_BYTES_MAX, SESSION_BYTES_MAX, SESSION_REPLY_BYTES_MIN, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX,
 };
-use quorate_base::mutant;
+use quorate_primitives::mutant;
 
 use crate::command::{ProposalId, ProposalTag, Rejection, Reply, Sender, TaggedProposal, put_reply_list};
 

@@ -1,7 +1,7 @@
 use bytes::Bytes;
-use quorate_base::codec::Decoder;
-use quorate_base::key::Key;
-use quorate_base::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
+use quorate_primitives::codec::Decoder;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{SESSION_BYTES_MAX, SESSION_TTL_MS, SESSIONS_PER_NODE_MAX};
 
 use crate::command::{
     BatchBuilder, Command, CommandBatch, Condition, Content, Delegated, DelegatedResult, Expiry, Get, Incr,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_base::key::Key;
-use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 
 use super::super::record::{RecordValue, Stamp, put_head};
 use super::super::{Record, usage};

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint};
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::DEADLINE_MS_MAX;
-use quorate_base::mutant;
-use quorate_base::slot::Slot;
+use quorate_primitives::codec::{
+    DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint,
+};
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::mutant;
+use quorate_primitives::slot::Slot;
 
 use super::{Decision, GroupTxns, Intent, LockedKey, PreparedTxn};
 use crate::chunk::Value;

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::swap;
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::DETACHED_BYTES_MAX;
-use quorate_base::mutant;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::DETACHED_BYTES_MAX;
+use quorate_primitives::mutant;
 
 use super::{Intent, LockedKey};
 use crate::command::{Command, Condition, Content, Reply, Set, Txn, Written};

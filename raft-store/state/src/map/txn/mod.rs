@@ -33,13 +33,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::{
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::limits::{
     SMALL_COLLECTION_BYTES_MAX, TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS, TXN_PREPARED_BYTES_MAX,
     TXN_PREPARED_COLLECTION_BYTES_MAX, TXNS_DECIDED_MAX,
 };
-use quorate_base::slot::Slot;
-use quorate_base::{GroupId, mutant};
+use quorate_primitives::slot::Slot;
+use quorate_primitives::{GroupId, mutant};
 
 use super::keyspace::KeyWrite;
 use super::{

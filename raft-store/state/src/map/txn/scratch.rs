@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::{
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{
     DEADLINE_MS_MAX, DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX,
 };
 

@@ -5,8 +5,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use quorate_base::key::Key;
-use quorate_base::limits::CARRIED_EVENTS_BYTES_MAX;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::CARRIED_EVENTS_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::collection::CollectionKind;

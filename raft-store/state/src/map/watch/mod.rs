@@ -7,9 +7,9 @@
 pub(super) mod keyspace_events;
 
 use bytes::BytesMut;
-use quorate_base::GroupId;
-use quorate_base::key::{Key, NAMESPACE_BYTES, NamespaceId};
-use quorate_base::limits::BATCH_COMMANDS_MAX;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::{Key, NAMESPACE_BYTES, NamespaceId};
+use quorate_primitives::limits::BATCH_COMMANDS_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyLocation, Revision, SlotSet};
@@ -117,7 +117,7 @@ impl ChangeRecord {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_base::codec::{Decoder, put_value};
+    use quorate_primitives::codec::{Decoder, put_value};
 
     use super::*;
     use crate::command::arbitrary::packed;

@@ -1,6 +1,6 @@
 //! Small payloads that describe huge values.
 
-use quorate_base::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     BatchBuilder, Condition, Content, CopySlots, Expiry, Prepare, ReleaseSlots, Set, Txn,
 };

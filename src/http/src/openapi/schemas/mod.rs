@@ -8,7 +8,7 @@ mod others;
 mod requests;
 mod responses;
 
-use quorate_base::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
+use quorate_primitives::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
 use serde_json::{Value, json};
 
 use crate::limits::BATCH_OPERATIONS_MAX;
@@ -94,7 +94,7 @@ fn content() -> Value {
         "content_type": {
             "type": "string",
             "pattern": "^[ -~]*/[ -~]*$",
-            "maxLength": quorate_base::limits::CONTENT_TYPE_BYTES_MAX,
+            "maxLength": quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX,
             "description": content_type,
         },
     })

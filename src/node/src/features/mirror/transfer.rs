@@ -12,13 +12,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, wire};
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter, is_last};
 use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{Entry, Lookup, ValuePart};

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap};
 use hyper::{Request, StatusCode};
-use quorate_base::key::Key;
-use quorate_base::limits::TTL_MS_MAX;
 use quorate_client::{HttpPeers, PeerClient, encode};
 use quorate_common::api_types::content_of;
 use quorate_common::namespace::LoaderSettings;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_state::command::{Content, Expiry};
 use rustls::{ClientConfig, RootCertStore};
 

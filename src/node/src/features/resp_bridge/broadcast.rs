@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
-use quorate_base::{NodeId, mutant, task};
 use quorate_group::wire;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::{NodeId, mutant, task};
 use quorate_transport::peer::{Health, PeerState};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quorate_auth::Caller;
-use quorate_base::codec::DecodeError;
-use quorate_base::key::Key;
-use quorate_base::{GroupId, NodeId};
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_primitives::codec::DecodeError;
+use quorate_primitives::key::Key;
+use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{CallError, PeerState};
 use tokio::time::{Instant, timeout};
 

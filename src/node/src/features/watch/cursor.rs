@@ -7,10 +7,10 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_u32, put_varint};
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ChangePosition;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_u32, put_varint};
 use sha2::{Digest, Sha256};
 
 const FORMAT: u8 = 1;

@@ -1,10 +1,10 @@
 //! The feeds that dispatchers follow: the merged changes of all groups, or the changes of one group.
 
-use quorate_base::GroupId;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::Result;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
+use quorate_primitives::GroupId;
 use quorate_state::map::{ChangeKind, Revision, SlotSet};
 use tokio::time::Instant;
 

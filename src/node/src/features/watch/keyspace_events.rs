@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::GroupId;
 use quorate_group::{EntryEvents, KeyEventFeed};
+use quorate_primitives::GroupId;
 use quorate_state::map::KeyEvent;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -185,8 +185,8 @@ impl ClusterMetadata {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
     use quorate_common::namespace::NamespaceSettings;
+    use quorate_primitives::key::Key;
     use quorate_state::map::EventClass;
 
     use super::*;

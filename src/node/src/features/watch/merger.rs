@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
-use quorate_base::GroupId;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::limits::CHANGES_PAGE_MAX;
@@ -18,6 +17,7 @@ use quorate_group::{
     ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, SlotOwnership,
     WatchedKeys,
 };
+use quorate_primitives::GroupId;
 use quorate_state::map::{ChangeKind, ChangeRecord, Revision, SlotSet};
 use tokio::time::Instant;
 
@@ -196,7 +196,7 @@ pub(super) async fn read_page(
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use super::*;
 

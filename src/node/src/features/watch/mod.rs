@@ -23,13 +23,13 @@ use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Dispatchers, Inbox, WatchDispat
 use feed::FeedScope;
 use key_history::KeyHistory;
 use merger::{ChangeMerger, SourcedChange, read_page};
-use quorate_base::GroupId;
-use quorate_base::chunk_size::chunk_bytes;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangesAfter, PositionedChange, SlotOwnership, WatchedKeys};
+use quorate_primitives::GroupId;
+use quorate_primitives::chunk_size::chunk_bytes;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::map::{ChangeKind, ChangeRecord, Entry, Revision, ValuePart};
 use tokio::time::{Instant, sleep, sleep_until};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::collection::btree_set;
 use proptest::prelude::*;
-use quorate_base::slot::Slot;
+use quorate_primitives::slot::Slot;
 use quorate_state::command::{AssignSlots, BatchBuilder, Command, Condition, Content, Expiry, Set};
 use quorate_state::map::{ScanRequest, SlotSet, TtlMap};
 

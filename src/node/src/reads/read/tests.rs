@@ -1,7 +1,7 @@
 //! Tests for read results and retries.
 
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_group::QueryResult;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::map::{Revision, ValuePart};
 
 use super::*;

@@ -1,8 +1,8 @@
 //! `APPEND`, `SETRANGE` and `SETBIT`: partial updates of a string.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
-use quorate_base::key::Key;
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Expiry, Reply, SetBit, SetRange};
 
 use super::args::{PlanResult, exactly, fallback_reply, integer, key, write_one};

@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
-use quorate_base::key::{Key, check_user_key};
 use quorate_common::Few;
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::{Key, check_user_key};
 use quorate_state::command::{Command, Content, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};
 

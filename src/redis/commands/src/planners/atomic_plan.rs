@@ -1,7 +1,7 @@
 //! Plans that combine several store commands into one atomic transaction.
 
-use quorate_base::key::Key;
-use quorate_base::limits::REPLY_BYTES_MAX;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::REPLY_BYTES_MAX;
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::{Entry, ValuePart};
 

@@ -2,7 +2,7 @@
 //! of the first byte.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 use quorate_state::command::{BitField, Command, EditBitFields, FieldOp, Overflow};
 
 use super::args::{

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 use quorate_state::command::{BitOp, BitOperator, Command, Reply};
 use quorate_state::map::IndexRange;
 

@@ -5,7 +5,7 @@
 //! wall clock.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Expire, ExpireAt, ExpireCondition, Expiry};
 
 use super::args::{integer, one_of, syntax_error};

@@ -2,7 +2,7 @@
 //! which also change the expiry or delete the key.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Delete, ExpireCondition, Persist};
 use quorate_state::map::{IndexRange, ValuePart};
 

@@ -111,7 +111,7 @@ fn pfmerge(context: &Context, args: &[Bytes]) -> PlanResult {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::key::Key;
+    use quorate_primitives::key::Key;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! `INCR`, `INCRBY`, `DECR`, `DECRBY` and `INCRBYFLOAT`.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 use quorate_state::command::{Command, Condition, Incr, IncrFloat, Rejection, Reply};
 
 use super::args::{PlanResult, exactly, fallback_reply, integer, key, unexpected_reply, write_one};

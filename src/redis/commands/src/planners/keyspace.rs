@@ -4,7 +4,7 @@
 //! This module plans them and builds their replies. The executor queries the groups.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 
 use super::args::{PlanResult, at_least, exactly, integer, is_keyword, syntax_error};
 use super::glob::Glob;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::key::Key;
-use quorate_base::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{AcquireLock, Command, LockValue, ReleaseLock, Reply, Written};
 
 use super::args::{

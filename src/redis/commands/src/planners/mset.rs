@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 use quorate_state::command::{Command, Condition, Expiry, Rejection, Reply};
 
 use super::args::{PlanResult, arity_error, at_least, fallback_reply, key, syntax_error, value, write_one};

@@ -2,8 +2,8 @@
 //! reports the one that Redis would choose if the value were written in a single command.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
-use quorate_base::key::Key;
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::Key;
 use quorate_state::command::Content;
 use quorate_state::map::{Entry, ValuePart};
 

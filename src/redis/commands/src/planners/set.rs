@@ -4,7 +4,7 @@
 //! An expiry time in the past deletes the key, because the value would expire immediately.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::command::{
     Command, CompareAndDelete, CompareAndSet, Condition, Content, Delete, Expiry, Rejection, Reply, Set,
     ValueCondition,

@@ -2,7 +2,7 @@
 //! of the command table, and the source of `COMMAND`, `COMMAND DOCS` and the command reference.
 
 use bytes::Bytes;
-use quorate_base::key::check_user_key;
+use quorate_primitives::key::check_user_key;
 use quorate_state::collection::CollectionCommand;
 
 use super::args::read_keys;

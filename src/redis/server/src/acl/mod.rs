@@ -9,12 +9,12 @@ pub(crate) mod rules;
 use bytes::Bytes;
 use quorate_auth::acl_log::Denial;
 use quorate_auth::{Authenticator, Caller, Denied, GuardedProtocol, KeyAccess, Now, User};
-use quorate_base::key::NamespaceId;
 use quorate_commands::command_info;
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan};
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
+use quorate_primitives::key::NamespaceId;
 use quorate_util::clock;
 use rules::{Invocation, Refusal};
 

@@ -9,11 +9,11 @@
 
 use bytes::Bytes;
 use quorate_auth::{KeyAccess, Right, Selector, User};
-use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::command_info::{self, CommandInfo};
 use quorate_commands::plan::{KeyspaceOp, Plan, WaitPlan};
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::planners::spec::Property;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Access, Command};
 
 use crate::command_table::{self, TopicKind};

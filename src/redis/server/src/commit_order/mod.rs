@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
-use quorate_base::key::Key;
-use quorate_base::{NodeId, mutant, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::Result;
 use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Delegation, Latches, WriteOk};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::{NodeId, mutant, task};
 use quorate_state::command::{Command, NextVersion, Reply, Txn};
 use quorate_util::random;
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::NodeId;
+use quorate_primitives::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

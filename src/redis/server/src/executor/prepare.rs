@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_auth::Denied;
-use quorate_base::key::NamespaceId;
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan, WaitPlan};
 use quorate_commands::planners::args::small_integer;
@@ -10,6 +9,7 @@ use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_common::error::Result;
+use quorate_primitives::key::NamespaceId;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;
 

@@ -2,12 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
-use quorate_base::key::Key;
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_node::limits::CONCURRENT_LOADS_MAX;
 use quorate_node::{LoadedKey, Read, ReadOk};
+use quorate_primitives::key::Key;
 
 use super::Executor;
 use crate::pubsub::PushMessage;

@@ -7,12 +7,12 @@
 
 use std::mem::take;
 
-use quorate_base::key::Key;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_node::{Consistency, Read};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Get, Txn};
 use quorate_state::map::ValuePart;
 

@@ -2,9 +2,9 @@
 //! jobs this way.
 
 use bytes::BytesMut;
-use quorate_base::key::Key;
-use quorate_base::slot::Slot;
 use quorate_commands::protocol::parse::Frame;
+use quorate_primitives::key::Key;
+use quorate_primitives::slot::Slot;
 
 use super::Executor;
 use crate::command_table;

@@ -2,12 +2,12 @@
 //! a whole.
 
 use bytes::BytesMut;
-use quorate_base::limits::HEAVY_STRING_BYTES;
 use quorate_commands::errors;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::protocol::Value;
 use quorate_common::error::Result;
 use quorate_node::ReadOk;
+use quorate_primitives::limits::HEAVY_STRING_BYTES;
 
 use super::Executor;
 use crate::large_reply::{BuildCost, LargeReply};

@@ -4,7 +4,6 @@
 use std::borrow::Cow;
 
 use bytes::BytesMut;
-use quorate_base::key::Key;
 use quorate_commands::errors;
 use quorate_commands::plan::{Plan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::planners::collections::{
@@ -17,6 +16,7 @@ use quorate_common::Few;
 use quorate_common::config::Consistency;
 use quorate_common::error::Result;
 use quorate_node::{Read, WriteOk};
+use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;

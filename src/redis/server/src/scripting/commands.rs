@@ -6,8 +6,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::try_join;
 use quorate_auth::{Caller, Denied};
-use quorate_base::integer::parse_integer;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_commands::plan::Context;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::planners::spec::DataCommand;
@@ -16,6 +14,8 @@ use quorate_commands::protocol::parse::Frame;
 use quorate_common::functions::Libraries;
 use quorate_lua as lua;
 use quorate_lua::{Script, ScriptCall};
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::{Key, NamespaceId};
 use tokio::time::{Instant, timeout_at};
 
 use super::forward;

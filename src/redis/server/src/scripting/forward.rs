@@ -8,8 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use quorate_base::GroupId;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
 use quorate_commands::plan::Context;
@@ -20,6 +18,8 @@ use quorate_lua::{CalledFunction, Script, ScriptCall};
 use quorate_node::deadline::Deadline;
 use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
 use quorate_node::{DelegatedProposal, Delegation};
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_state::command::ProposalTag;
 use quorate_util::clock;
 use quorate_util::outcome::Outcome;

@@ -7,8 +7,8 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate_base::GroupId;
-use quorate_base::key::Key;
+use quorate_primitives::GroupId;
+use quorate_primitives::key::Key;
 
 use crate::limits::{SCRIPT_BATCH_MAX, SCRIPTS_WAITING_MAX};
 

@@ -14,7 +14,7 @@ use std::thread::Builder;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
-use quorate_base::blocking::{self, cores};
+use quorate_primitives::blocking::{self, cores};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 

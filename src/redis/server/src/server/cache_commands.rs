@@ -1,9 +1,9 @@
 //! `CACHE.INVALIDATE`. Unlike the other `CACHE.*` commands it has no key, and is sent to every group.
 
-use quorate_base::limits::KEY_BYTES_MAX;
 use quorate_commands::errors;
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::protocol::Value;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::{Invalidation, Tags};
 use tokio::time::Instant;
 

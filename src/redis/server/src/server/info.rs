@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_auth::Right;
-use quorate_base::key::NamespaceId;
 use quorate_cluster::limits::VIEW_TIMEOUT;
 use quorate_commands::REDIS_VERSION;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::protocol::Value;
 use quorate_node::{KeyCount, MemoryUsage, cpu_seconds};
+use quorate_primitives::key::NamespaceId;
 use tokio::time::Instant;
 
 use super::{Call, cluster, config, redis_node_id, sentinel};

@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_base::blocking;
-use quorate_base::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
-use quorate_base::key::Key;
-use quorate_base::limits::HEAVY_READ_BYTES;
 use quorate_cluster::ClusterNode;
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::Value;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{KeyEventBatch, KeyNotification};
+use quorate_primitives::blocking;
+use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::HEAVY_READ_BYTES;
 
 use super::{Call, help, subcommand_error};
 use crate::acl::rules::may_inspect;

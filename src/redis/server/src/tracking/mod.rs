@@ -25,13 +25,13 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_auth::{KeyAccess, Selector};
-use quorate_base::key::NamespaceId;
-use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_base::slot::slot_of;
-use quorate_base::{GroupId, task};
 use quorate_cluster::ClusterNode;
 use quorate_common::client_memory::ClientMemory;
 use quorate_node::{DeliveredChange, SlotOwnership, WatchCursor, WatchEvent, WatchSpec, Watcher};
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::KEY_BYTES_MAX;
+use quorate_primitives::slot::slot_of;
+use quorate_primitives::{GroupId, task};
 use quorate_state::map::{ChangeKind, ChangeRecord, SlotSet};
 use table::{CachedKeyState, CachingClients, TrackedKeys};
 use tokio::sync::watch;
@@ -456,8 +456,8 @@ mod tests {
     use std::future::poll_fn;
 
     use futures_util::FutureExt;
-    use quorate_base::key::Key;
     use quorate_node::{Consistency, ReadOk};
+    use quorate_primitives::key::Key;
     use quorate_state::command::{
         BatchBuilder, Command, Condition, Content, Expiry, Finish, Prepare, Set, Txn, TxnId,
     };

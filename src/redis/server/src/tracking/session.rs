@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::key::{DEFAULT_NAMESPACE, Key};
 use quorate_cluster::ClusterNode;
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
 use quorate_node::ReadOk;
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_state::command::Reply;
 use quorate_state::map::SlotSet;
 

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
-use quorate_base::key::NamespaceId;
-use quorate_base::slot::{SLOTS, Slot};
 use quorate_cli_io::text_format::format_bytes;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::api_types::{ClusterView, GroupSummary, NamespaceView};
 use quorate_node::memory_shares::keys_bytes_max;
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_state::command::Content;
 use quorate_state::map::CopiedKey;
 

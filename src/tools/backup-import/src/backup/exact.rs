@@ -7,8 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_base::key::LOCK_PREFIX;
-use quorate_base::key::{Key, NamespaceId};
 use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::Format;
@@ -17,6 +15,8 @@ use quorate_cli_io::text_format::{Table, plural};
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_common::api_types::NamespaceView;
 use quorate_common::functions::owner_of;
+use quorate_primitives::key::LOCK_PREFIX;
+use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::LockValue;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::dump_libraries;

@@ -17,7 +17,6 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use quorate_base::blocking;
 use quorate_cli_io::error::Failure;
 use quorate_cluster::{ClusterNode, SettingChanges, TinyMemory};
 use quorate_common::config::Config;
@@ -26,6 +25,7 @@ use quorate_common::config::resource_plan::VALUE_COPIES;
 use quorate_common::config::units::format_bytes;
 use quorate_common::namespace::EvictionPolicy;
 use quorate_node::storage::Generation;
+use quorate_primitives::blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

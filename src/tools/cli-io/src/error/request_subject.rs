@@ -9,7 +9,7 @@ pub enum Subject {
     /// One key.
     Key(KeyName),
     /// One group.
-    Group(quorate_base::GroupId),
+    Group(quorate_primitives::GroupId),
     /// The cluster itself.
     Cluster,
 }

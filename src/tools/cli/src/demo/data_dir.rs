@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_base::NodeId;
 use quorate_cli_io::error::Failure;
+use quorate_primitives::NodeId;
 use tempfile::TempDir;
 
 use super::plan::DemoPlan;

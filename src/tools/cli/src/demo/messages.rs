@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_base::NodeId;
 use quorate_cli_io::error::{Failure, quote};
 use quorate_cli_io::text_format::Table;
+use quorate_primitives::NodeId;
 use serde_json::{Value, json};
 
 use super::data_dir::DemoDir;

@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use quorate_base::NodeId;
 use quorate_cli_io::error::{Failure, quote};
 use quorate_cli_io::text_format::plural;
+use quorate_primitives::NodeId;
 
 const NODES_DEFAULT: u16 = 3;
 /// The largest number of nodes in a demo. It keeps the HTTP ports below the peer ports.

@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
-use quorate_base::blocking;
 use quorate_cli_io::progress::Counter;
 use quorate_cluster::ClusterNode;
 use quorate_node::storage::{DumpFuture, free_bytes};
+use quorate_primitives::blocking;
 use quorate_state::rdb::FieldTtlUnsupported;
 use tokio::time::Instant;
 

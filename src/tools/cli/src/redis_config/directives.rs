@@ -326,7 +326,7 @@ fn debug_command(value: &str) -> anyhow::Result<Option<String>> {
 /// Redis's default is above the largest value that Quorate stores.
 fn value_max(value: &str) -> anyhow::Result<Option<String>> {
     let bytes = quorate_common::config::units::size(value)?;
-    Ok((bytes < quorate_base::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
+    Ok((bytes < quorate_primitives::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
 }
 
 /// Redis counts microseconds, and disables the log with a negative number.

@@ -10,11 +10,11 @@ mod quorum_loss;
 
 use std::path::PathBuf;
 
-use quorate_base::{GroupId, NodeId};
 use quorate_cli_io::error::{Failure, quote};
 use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::lost_wal::{LostNode, examine, set_aside, set_aside_path};
+use quorate_primitives::{GroupId, NodeId};
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;
 

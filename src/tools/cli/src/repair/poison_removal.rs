@@ -1,10 +1,10 @@
 //! Finds and removes a command or a key that stops every replica. The procedure is in
 //! `docs/operations/runbook.md`.
 
-use quorate_base::GroupId;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
+use quorate_primitives::GroupId;
 use quorate_state::command::Command;
 use raft_store::repair::{CommandAddress, KeyAddress};
 use serde_json::json;

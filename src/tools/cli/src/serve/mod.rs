@@ -206,7 +206,7 @@ impl Drop for CertificateWatcher {
 }
 
 async fn reload_certificates(security: Security) {
-    let reloaded = quorate_base::blocking::run(move || security.reload()).await;
+    let reloaded = quorate_primitives::blocking::run(move || security.reload()).await;
     if let Err(error) = reloaded {
         warn!(%error, "cannot reload the TLS certificate files");
     }

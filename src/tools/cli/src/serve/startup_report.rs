@@ -4,11 +4,11 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_auth::Now;
-use quorate_base::key::DEFAULT_NAMESPACE;
 use quorate_cluster::ClusterNode;
 use quorate_common::config::Config;
 use quorate_common::config::load::{Origin, RawSetting};
 use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_util::clock;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};

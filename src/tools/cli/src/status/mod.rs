@@ -2,7 +2,6 @@
 
 mod watch;
 
-use quorate_base::slot::SLOTS;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
@@ -10,6 +9,7 @@ use quorate_cli_io::output::warn;
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, format_usage, ids};
 use quorate_common::api_types::{ClusterView, GroupSummary, NodeState, NodeView, ReplicaTransfer};
 use quorate_common::health::{HealthState, HealthView, named};
+use quorate_primitives::slot::SLOTS;
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
 const ADDRESS_WIDTH: usize = 15;

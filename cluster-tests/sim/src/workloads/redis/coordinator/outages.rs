@@ -1,7 +1,7 @@
 //! The coordinator or a participant fails during a round.
 
-use quorate_base::GroupId;
 use quorate_node::metadata::META_GROUP;
+use quorate_primitives::GroupId;
 use quorate_test_resp::Value;
 use rand::Rng;
 use rand::seq::IndexedRandom as _;

@@ -17,8 +17,8 @@ mod zset_ops;
 
 pub use blocking::{block_timeout, script_rejection};
 use bytes::Bytes;
-use quorate_base::key::Key;
 use quorate_common::Few;
+use quorate_primitives::key::Key;
 use quorate_state::collection::{
     Collection, CollectionCall, CollectionCommand, CollectionReply, ImplicitArgument,
 };

@@ -1,7 +1,7 @@
 //! Union, intersection and difference of sets.
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 use quorate_state::collection::{Collection, CollectionKind, Combination, SetOperation};
 use quorate_state::command::{Command, Store, StoreQuery};
 use quorate_state::map::ValuePart;

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
-use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::collection::parse_double;
 use quorate_state::reply_budget::ReplyBudget;
 

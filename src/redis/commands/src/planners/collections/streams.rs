@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::integer::parse_integer;
-use quorate_base::key::Key;
 use quorate_common::Few;
+use quorate_primitives::integer::parse_integer;
+use quorate_primitives::key::Key;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply, NO_GROUP};
 use quorate_state::command::{Command, ReadGroup};
 use quorate_state::map::{Entry, ValuePart};

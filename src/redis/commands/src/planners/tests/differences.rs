@@ -1,6 +1,6 @@
 //! Tests of replies that differ from Redis or depend on time.
 
-use quorate_base::limits::KEY_BYTES_MAX;
+use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::Content;
 
 use super::WALL_MS;

@@ -2,7 +2,7 @@
 //! writes.
 
 use bytes::Bytes;
-use quorate_base::key::Key;
+use quorate_primitives::key::Key;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, Growth, Rejection, Reply};
 use quorate_state::map::{IndexRange, ValuePart};

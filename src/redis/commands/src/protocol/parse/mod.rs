@@ -14,7 +14,7 @@ mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 pub use inline::split as split_arguments;
-use quorate_base::integer::parse_integer;
+use quorate_primitives::integer::parse_integer;
 
 use crate::limits::{
     RESP_ANNOUNCED_ARGUMENTS_MAX, RESP_ANNOUNCED_BULK_BYTES_MAX, RESP_ARGUMENTS_MAX, RESP_LINE_BYTES_MAX,

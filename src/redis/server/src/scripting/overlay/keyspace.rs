@@ -6,8 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::key::{Key, NamespaceId};
-use quorate_base::limits::SCAN_KEYS_MAX;
 use quorate_commands::plan::{AccessStatistic, KeyspaceOp, ScanPlan};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::planners::keys::type_of;
@@ -16,6 +14,8 @@ use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_common::error::{ErrorKind, Result};
 use quorate_node::{Scan, Scope};
+use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::limits::SCAN_KEYS_MAX;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Position, ValuePart};
 use quorate_util::random;

@@ -7,11 +7,11 @@
 //! No read here returns an older version than the one in the read set. If it returns a newer one, the attempt
 //! continues, and fails validation.
 
-use quorate_base::key::Key;
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::protocol::Value;
 use quorate_common::config::Consistency;
 use quorate_node::Read;
+use quorate_primitives::key::Key;
 use quorate_state::collection::CollectionCall;
 use quorate_state::command::{Command, Condition, MoveElement, MoveMember, Rejection, Reply};
 use quorate_state::map::{Entry, ValuePart};

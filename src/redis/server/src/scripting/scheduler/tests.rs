@@ -93,7 +93,7 @@ async fn worker_panic_fails_one_request_and_is_counted() {
     let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
     let incr = quorate_commands::planners::find(b"incr").unwrap();
     let panics_before = task_supervision::panics();
-    let rounds = quorate_base::blocking::cores() as i64 + 1;
+    let rounds = quorate_primitives::blocking::cores() as i64 + 1;
     // There are more panics than threads. The last two jobs wait for the first, so they usually share a
     // batch.
     for round in 1..=rounds {

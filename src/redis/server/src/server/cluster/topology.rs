@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use quorate_base::NodeId;
-use quorate_base::slot::SLOTS;
 use quorate_cluster::{PeerHealth, ServedSlots, Topology};
 use quorate_commands::protocol::Value;
 use quorate_node::PeerState;
+use quorate_primitives::NodeId;
+use quorate_primitives::slot::SLOTS;
 
 /// The current topology, as reported to Redis Cluster clients.
 pub(super) struct ClusterReport<'a> {
