@@ -42,7 +42,7 @@ jobs:
       - run: deploy/release
       - run: deploy/release-check
       - run: deploy/image-check
-      - run: cargo package --locked -p quorate-primitives -p quorate-util -p quorate-client
+      - run: cargo package --locked -p quorate-primitives -p quorate-runtime -p quorate-client
       - uses: actions/upload-artifact@v4
         with:
           name: linux-${{ matrix.architecture }}

@@ -1,4 +1,4 @@
-//! The basic types that the storage crates and the server share.
+//! The basic types that the store, the server and the client library share.
 //!
 //! - [`key::Key`] is a key with its namespace, and [`slot`] maps keys to the hash slots that groups own.
 //! - [`codec`] has the building blocks of the binary formats, and [`limits`] the limits that those formats
@@ -6,6 +6,8 @@
 //! - [`blocking::run`] runs blocking work. Call it instead of `spawn_blocking`, so that the simulator can run
 //!   the work inline.
 //! - [`chunk_size::chunk_bytes`] is the size of the chunks in which large data is sent.
+//! - [`outcome::Outcome`] states whether a failed write may have been applied.
+//! - [`redact`] masks the credentials in a URL. Use it before a URL is printed or logged.
 //! - [`mutants`] selects seeded bugs, which show that the tests can fail.
 //!
 //! With the feature `simulation`, the module of that name lets a simulator replace the clocks and random
@@ -16,20 +18,21 @@
 
 #![forbid(unsafe_code)]
 
-pub mod integer;
-pub mod mutants;
-pub mod task;
-
 pub mod blocking;
 pub mod chunk_size;
 pub mod codec;
+pub mod integer;
 pub mod key;
 pub mod limits;
+pub mod mutants;
+pub mod outcome;
 #[cfg(any(test, feature = "simulation"))]
 pub mod power_loss;
+pub mod redact;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
 pub mod slot;
+pub mod task;
 
 /// The id of a Raft group. Group 0 is the meta group.
 pub type GroupId = u32;

@@ -12,7 +12,7 @@ use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
 use quorate_node::storage::Storage;
 use quorate_primitives::{GroupId, NodeId, task};
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use tokio::time::Instant;
 
 use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};

@@ -17,11 +17,11 @@ use quorate_node::errors::{conflict, invalid_value};
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, SLOT_MIGRATION_KINDS};
 use quorate_node::storage::Storage;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::{boot_ms, wall_ms};
 use quorate_state::map::SlotSpan;
-use quorate_util::clock::{boot_ms, wall_ms};
-use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;

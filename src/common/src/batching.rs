@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 use tokio::sync::{Notify, SetOnce};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};

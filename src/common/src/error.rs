@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
+pub use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, NodeId};
-pub use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 
 /// What went wrong; the names are the API's problem types.

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_primitives::mutant;
+use quorate_runtime::clock::{boot_ms, wall_ms};
 use quorate_state::map::TtlMap;
-use quorate_util::clock::{boot_ms, wall_ms};
 use raft_store::types::LeaderId;
 
 use crate::limits::{CLOCK_SLEW_DIVISOR, CLOCK_SLEW_PERIOD_MS_MAX, WALL_CLOCK_TOLERANCE_MS};

@@ -10,8 +10,8 @@ use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
+use quorate_runtime::clock::boot_ms;
 use quorate_state::map::Position;
-use quorate_util::clock::boot_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::eviction::mix;

@@ -45,7 +45,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_primitives::{mutant, task};
-use quorate_util::clock::suspended_ms;
+use quorate_runtime::clock::suspended_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 

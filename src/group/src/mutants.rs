@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use quorate_primitives::mutant;
+use quorate_runtime::clock::wall_ms;
 use quorate_state::command::{CommandBatch, Reply};
 use quorate_state::map::{Lookup, TtlMap};
-use quorate_util::clock::wall_ms;
 use raft_store::SharedMap;
 use raft_store::types::LeaderId;
 

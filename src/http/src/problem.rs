@@ -5,8 +5,8 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_common::error::{Error, ErrorKind};
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, NodeId};
-use quorate_util::outcome::Outcome;
 use serde::Serialize;
 
 use crate::etag;

@@ -1,7 +1,7 @@
 //! Errors that several modules create, and changes to the outcome of an error.
 
 use quorate_common::error::{Error, ErrorKind};
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 
 /// Marks an error as not applied, because it occurred before anything was written.
 pub fn nothing_written(error: Error) -> Error {

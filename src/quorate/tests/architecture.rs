@@ -115,12 +115,12 @@ fn state_machine_does_no_io_and_never_waits() {
 
 #[test]
 fn only_one_file_generates_random_numbers() {
-    assert_unused("rand", SERVER, &["src/util/src/random.rs"]);
+    assert_unused("rand", SERVER, &["src/runtime/src/random.rs"]);
 }
 
 #[test]
 fn only_one_file_reads_the_wall_clock() {
-    assert_unused("SystemTime", SERVER, &["src/util/src/clock.rs"]);
+    assert_unused("SystemTime", SERVER, &["src/runtime/src/clock.rs"]);
 }
 
 #[test]

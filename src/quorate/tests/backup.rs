@@ -48,7 +48,7 @@ fn exported(cluster: &Cluster) -> Vec<String> {
 
 /// Returns a deadline on a whole second, far from the rounding boundary of [`exported`].
 fn whole_second_in(seconds: u64) -> u64 {
-    quorate_util::clock::wall_ms() / 1000 + seconds
+    quorate_runtime::clock::wall_ms() / 1000 + seconds
 }
 
 async fn fill(cluster: &Cluster) -> Redis {

@@ -11,10 +11,10 @@ use quorate_client::{
     Client, ClientError, KeyStates, KeysPage, MergedStates, Mirror, MirrorDestination, Put, StateParts,
 };
 use quorate_node::{MirroredState, PartAssembler, StateRank, decode_states};
+use quorate_primitives::outcome::Outcome;
+use quorate_runtime::clock;
 use quorate_state::command::Content;
 use quorate_state::map::Entry;
-use quorate_util::clock;
-use quorate_util::outcome::Outcome;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 

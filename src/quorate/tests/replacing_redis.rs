@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use serde_json::Value;
 
 use crate::support::{ROOT, Redis, configure_process, eventually, request};

@@ -11,11 +11,11 @@ use quorate_common::error::Error;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_primitives::outcome::Outcome as ErrorOutcome;
 use quorate_state::command::{
     Append, Command, Condition, Content, Delete, Expiry, Incr, Persist, Rejection, Reply, Set, Touch,
 };
 use quorate_state::map::{Revision, ValuePart};
-use quorate_util::outcome::Outcome as ErrorOutcome;
 use tokio::time::Instant;
 
 use crate::client::hash_fields;

@@ -1,6 +1,6 @@
 //! Parses the addresses of a node's HTTP API, as users write them.
 
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 
 /// The address where a node listens by default.
 pub const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7070";

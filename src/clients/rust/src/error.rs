@@ -1,7 +1,7 @@
 //! Client errors, and whether a failed write may have been applied.
 
 use hyper::HeaderMap;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 use serde::Deserialize;
 
 use crate::{CACHE_STATUS, FILL};

@@ -50,7 +50,7 @@ use std::time::Duration;
 use hyper::Method;
 use hyper::header::{self, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-pub use quorate_util::outcome::Outcome;
+pub use quorate_primitives::outcome::Outcome;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;

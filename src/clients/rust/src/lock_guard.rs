@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_util::random;
+use quorate_runtime::random;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use hyper::Method;
 use hyper::header::HeaderName;
 use parking_lot::Mutex;
-use quorate_util::clock;
+use quorate_runtime::clock;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::Notify;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use quorate_util::clock::boot_ns;
+use quorate_runtime::clock::boot_ns;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -16,8 +16,8 @@ use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::{Method, Request, StatusCode};
-use quorate_util::outcome::Outcome;
-use quorate_util::random;
+use quorate_primitives::outcome::Outcome;
+use quorate_runtime::random;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 

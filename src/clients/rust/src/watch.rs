@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::Method;
 use hyper::header::HeaderName;
-use quorate_util::clock;
+use quorate_runtime::clock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};

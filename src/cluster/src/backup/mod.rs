@@ -37,9 +37,9 @@ use quorate_node::storage::{FrozenViews, Storage};
 use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{GroupId, blocking, mutant, task};
+use quorate_runtime::clock::wall_ms;
 use quorate_state::backup::{BackupFrame, BackupPage, BackupWriter};
 use quorate_state::map::Position;
-use quorate_util::clock::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -10,7 +10,7 @@ use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::metadata::META_GROUP;
 use quorate_node::metadata::backup_schedule::BackupSchedule;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use tokio::time::{Instant, sleep};
 
 use super::Backups;

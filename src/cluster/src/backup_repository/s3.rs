@@ -28,7 +28,7 @@ pub(super) struct BucketReader(BoxStream<'static, object_store::Result<Bytes>>);
 impl From<object_store::Error> for BackupStorageError {
     fn from(error: object_store::Error) -> Self {
         // The error may quote AWS_ENDPOINT or a proxy URL, and it is shown in the list of operations.
-        Self::Storage(quorate_util::redact::redact_urls_in(&error.to_string()))
+        Self::Storage(quorate_primitives::redact::redact_urls_in(&error.to_string()))
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_common::error::Error;
 use quorate_node::errors::invalid_value;
 use quorate_node::metadata::backup_schedule::BackupSchedule;
+use quorate_primitives::redact::{has_credentials, redact_url};
 use quorate_state::backup::{BackupFrame, BackupReader};
-use quorate_util::redact::{has_credentials, redact_url};
 
 use super::local::{DirReader, DirWriter};
 use super::{BackupHead, BackupResult, BackupStorageError, local};

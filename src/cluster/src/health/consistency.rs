@@ -19,10 +19,10 @@ use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::wall_ms;
+use quorate_runtime::random;
 use quorate_state::command::{Command, Verify};
 use quorate_state::snapshot::Digests;
-use quorate_util::clock::wall_ms;
-use quorate_util::random;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;

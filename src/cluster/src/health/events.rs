@@ -20,8 +20,8 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::wall_ms;
 use quorate_transport::peer::PeerState;
-use quorate_util::clock::wall_ms;
 use tokio::time::sleep;
 
 use crate::admin::AdminClient;

@@ -17,7 +17,7 @@ use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, cpu_seconds};
 use quorate_primitives::{GroupId, NodeId, blocking};
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AdminClient;

@@ -18,11 +18,11 @@ use quorate_node::storage::{PendingRecovery, Storage};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock;
 use quorate_transport::limits::ROUND_TRIP_SLOW_MS;
 use quorate_transport::peer::Evidence;
 use quorate_transport::peer::{Health, PeerLink, PeerState, Route};
 use quorate_transport::tls::Security;
-use quorate_util::clock;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;

@@ -20,7 +20,7 @@ use quorate_node::rpc;
 use quorate_node::storage::identity::OwnAddress;
 use quorate_node::storage::{Addresses, ClusterMembership, Storage};
 use quorate_primitives::NodeId;
-use quorate_util::random;
+use quorate_runtime::random;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::{AddressReport, AdminRequest, JsonResponse};

@@ -29,8 +29,8 @@ use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::limits::REPLICAS_MAX;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::wall_ms;
 use quorate_state::command::Condition;
-use quorate_util::clock::wall_ms;
 use tokio::time::{Instant, timeout};
 
 use self::manual_placement::ManualChange;

@@ -20,13 +20,13 @@ use quorate_node::limits::{CATCH_UP_CHUNKS_MAX, REQUEST_TIMEOUT_DEFAULT, ROUTE_P
 use quorate_node::requests::Requests;
 use quorate_node::writes::DecidedTxn;
 use quorate_primitives::key::Key;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, blocking};
+use quorate_runtime::random;
 use quorate_state::command::{
     AcquireSlots, Command, Content, CopySlots, Rejection, ReleaseSlots, Reply, TxnId,
 };
 use quorate_state::map::{CopiedKey, Position, SlotSet};
-use quorate_util::outcome::Outcome;
-use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::large_values::{SentCollections, is_large};

@@ -13,7 +13,7 @@ use std::{fs, io};
 use anyhow::{Context as _, ensure};
 use quorate_node::storage::identity::IdentityFile;
 use quorate_primitives::NodeId;
-use quorate_util::random;
+use quorate_runtime::random;
 use quorate_wal::{SharedLog, WalError, WalOptions};
 use rustix::io::Errno;
 

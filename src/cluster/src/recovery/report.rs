@@ -8,8 +8,8 @@ use quorate_node::catalog::store::metadata_in;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::random;
 use quorate_state::map::TtlMap;
-use quorate_util::random;
 use raft_store::recovery::{self, ReplicaEnd};
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_common::config::Config;
 use quorate_node::Scope;
-use quorate_util::random;
+use quorate_runtime::random;
 use tokio::time::{Instant, sleep};
 
 use super::fakes::within;

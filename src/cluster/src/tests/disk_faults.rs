@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_common::api_types::NodeSpec;
 use quorate_common::config::read_consistency::Consistency;
 use quorate_common::error::ErrorKind;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 
 use super::fakes::SingleNode;
 use super::harness::*;

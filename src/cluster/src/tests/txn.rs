@@ -235,7 +235,7 @@ async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
     let latches = node.latch(&keys[..2], within(LONG)).await.unwrap();
     harness::write(node, set(&keys[2], "free")).await.unwrap();
     let refused = node.write(set(&keys[0], "early"), within(Duration::from_millis(100))).await.unwrap_err();
-    assert_eq!(refused.outcome, Some(quorate_util::outcome::Outcome::NotApplied));
+    assert_eq!(refused.outcome, Some(quorate_primitives::outcome::Outcome::NotApplied));
 
     let own = txn(&[(&keys[0], Condition::Absent)], vec![set(&keys[0], "own"), set(&keys[1], "own")]);
     let (queued, committed) = tokio::join!(

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 
 use super::ConfigError;
 use super::settings::{SETTINGS, Setting, Settings};

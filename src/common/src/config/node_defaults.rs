@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use quorate_primitives::NodeId;
-use quorate_util::random;
+use quorate_runtime::random;
 
 use super::{Config, ConfigError};
 

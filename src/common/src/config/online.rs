@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_primitives::NodeId;
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 use serde::{Deserialize, Serialize};
 
 use super::Config;

@@ -11,8 +11,8 @@ use std::time::Duration;
 pub use catalog::{MIRROR_STAMPS, NamespaceCatalog};
 pub use key_events::KeyspaceEventFlags;
 use quorate_primitives::limits::TTL_MS_MAX;
+use quorate_primitives::redact::has_credentials;
 use quorate_state::map::{JITTER_PERCENT_MAX, TtlPolicy};
-use quorate_util::redact::has_credentials;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::{GroupId, NodeId};
-use quorate_util::clock::{boot_ms, wall_ms};
+use quorate_runtime::clock::{boot_ms, wall_ms};
 use serde::{Deserialize, Serialize};
 
 use super::request_stats::{Protocol, RequestStats, RequestTimings};

@@ -2,8 +2,8 @@
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::SLOTS;
+use quorate_runtime::random;
 use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
-use quorate_util::random;
 
 use super::GroupQuotas;
 use crate::limits::{EVICTION_PROBES_MIN, EVICTION_RUN, LOCK_EXEMPTION_DIVISOR};

@@ -30,7 +30,7 @@ use quorate_common::batching::Batches;
 use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_primitives::{NodeId, mutant};
-use quorate_util::clock::boot_ms;
+use quorate_runtime::clock::boot_ms;
 use raft_store::PublishedState;
 use raft_store::types::{LeaderId, StoredMembership};
 use serde::{Deserialize, Serialize};

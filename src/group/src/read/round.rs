@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use quorate_common::batching::Execution;
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::{GroupId, NodeId, mutant, task};
+use quorate_runtime::clock::boot_ms;
 use quorate_transport::peer::{Lane, Transport};
-use quorate_util::clock::boot_ms;
 use raft_store::types::LeaderId;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_primitives::NodeId;
-use quorate_util::clock::boot_ms;
+use quorate_runtime::clock::boot_ms;
 use tokio::time::Instant;
 
 use super::harness::*;

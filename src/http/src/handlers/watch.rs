@@ -19,9 +19,9 @@ use quorate_node::limits::WATCH_PROGRESS_DEFAULT;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::{DeliveredChange, WatchCursor, WatchEvent, WatchSpec, Watcher};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
+use quorate_runtime::clock;
 use quorate_state::command::Invalidation;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, SlotSpan};
-use quorate_util::clock;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 

@@ -15,8 +15,8 @@ use quorate_auth::acl_log::Denial;
 use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
 use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_runtime::clock;
 use quorate_transport::admission::Ticket;
-use quorate_util::clock;
 
 use crate::problem::ApiError;
 use crate::route::RouteAccess;

@@ -108,7 +108,7 @@ struct RequestId(HeaderValue);
 impl RequestId {
     fn from_headers(headers: &HeaderMap) -> Self {
         let given = headers.get(REQUEST_ID).filter(|id| id.to_str().is_ok_and(is_valid_request_id));
-        Self(given.cloned().unwrap_or_else(|| ascii(format!("{:016x}", quorate_util::random::bits64()))))
+        Self(given.cloned().unwrap_or_else(|| ascii(format!("{:016x}", quorate_runtime::random::bits64()))))
     }
 
     fn as_str(&self) -> &str {

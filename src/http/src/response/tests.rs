@@ -177,7 +177,7 @@ fn rejection_is_not_applied_and_reports_the_current_version() {
         let current = matches!(rejection, Rejection::VersionMismatch { .. }).then_some(7);
         let error = from_write(&target, &delete(), &write(Reply::Rejected(rejection))).unwrap_err();
         assert_eq!((error.kind, error.group), (kind, Some(5)));
-        assert_eq!(error.outcome, Some(quorate_util::outcome::Outcome::NotApplied));
+        assert_eq!(error.outcome, Some(quorate_primitives::outcome::Outcome::NotApplied));
         assert_eq!(error.current_version, current);
     }
 }

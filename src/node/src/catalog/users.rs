@@ -22,9 +22,9 @@ use quorate_common::config::{Config, Secret};
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_primitives::blocking;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_runtime::{clock, random};
 use quorate_state::command::{Condition, Content};
 use quorate_state::map::{Entry, Lookup};
-use quorate_util::{clock, random};
 use tokio::time::sleep;
 
 use crate::catalog::store::{MetadataStore, parse, to_json, users_key};

@@ -11,11 +11,11 @@ use quorate_common::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_runtime::clock;
 use quorate_state::backup::ImportChunk;
 use quorate_state::chunk::is_last;
 use quorate_state::command::{Command, Content, Import, Rejection, Replies, Reply, Stage};
 use quorate_state::map::{CopiedKey, Entry, Position, ValuePart};
-use quorate_util::clock;
 use tokio::time::Instant;
 
 use crate::errors::contention_timeout;

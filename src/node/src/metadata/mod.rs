@@ -20,10 +20,10 @@ use quorate_common::namespace::{
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_primitives::limits::GROUPS_MAX;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::wall_ms;
+use quorate_runtime::random;
 use quorate_state::command::AssignSlots;
 use quorate_state::map::{NamespaceEpochs, NamespaceTable, SlotSet, TtlPolicies};
-use quorate_util::clock::wall_ms;
-use quorate_util::random;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{META_VOTERS_MAX, OPERATIONS_KEPT_MAX};

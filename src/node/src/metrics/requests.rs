@@ -16,8 +16,8 @@ use quorate_common::metrics::{Family, REQUEST_BUCKETS_US, RequestHistogram, Scra
 use quorate_common::per_thread::PerThread;
 use quorate_common::trace;
 use quorate_common::trace::{AccessKind, Protocol};
+use quorate_primitives::outcome::Outcome;
 use quorate_state::command::{Command, Reply};
-use quorate_util::outcome::Outcome;
 
 use crate::{Read, ReadOk, WriteOk};
 

@@ -14,8 +14,8 @@ use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key, NamespaceId};
 use quorate_primitives::limits::{SCAN_BYTES_MAX, SCAN_KEYS_MAX};
 use quorate_primitives::slot::{SLOTS, Slot, slot_of_prefix};
+use quorate_runtime::random;
 use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage};
-use quorate_util::random;
 use tokio::time::Instant;
 
 use super::Reader;

@@ -15,8 +15,8 @@ use quorate_group::{Group, GroupQuery, QueryResult};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::GROUPS_MAX;
 use quorate_primitives::{GroupId, task};
+use quorate_runtime::clock::boot_ms;
 use quorate_state::map::Revision;
-use quorate_util::clock::boot_ms;
 use tokio::time::{Instant, timeout};
 
 use super::Reader;

@@ -7,10 +7,10 @@ use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::slot_of_prefix;
 use quorate_state::command::{Command, Flush, Invalidate, Invalidation, Rejection, Reply};
 use quorate_state::map::SlotSet;
-use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use crate::errors::partly_applied;

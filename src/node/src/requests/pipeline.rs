@@ -17,9 +17,9 @@ use quorate_common::client_memory::current_client_buffer;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_common::namespace::ReplicationMode;
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::{Access, Command, Growth, Reply, Txn};
-use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 
 use super::Requests;

@@ -124,7 +124,7 @@ fn result_of(result: WriteOk, deadline: Instant) -> Option<Result<WriteOk>> {
 mod tests {
     use std::time::Duration;
 
-    use quorate_util::outcome::Outcome;
+    use quorate_primitives::outcome::Outcome;
 
     use super::*;
 

@@ -16,10 +16,10 @@ use quorate_common::config::Config;
 use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, blocking};
+use quorate_runtime::random;
 use quorate_state::chunk::Value;
 use quorate_state::command::Content;
 use quorate_state::map::{Lookup, TtlMap};
-use quorate_util::random;
 use raft_store::SharedMap;
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_primitives::{GroupId, task};
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 

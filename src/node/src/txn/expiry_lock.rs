@@ -11,9 +11,9 @@ use quorate_common::error::Result;
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
+use quorate_runtime::random;
 use quorate_state::command::{Command, Get, Prepare, Reply, Txn, TxnId};
 use quorate_state::map::ValuePart;
-use quorate_util::random;
 use tokio::time::Instant;
 
 use super::Coordinator;

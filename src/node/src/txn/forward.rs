@@ -14,12 +14,12 @@ use futures_util::stream::FuturesUnordered;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::wire;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, NodeId, mutant, task};
 use quorate_state::command::{
     DelegatedResult, ProposalTag, Replies, decode_commands, encode_commands, put_replies, replies,
 };
 use quorate_transport::peer::{CallError, Responder};
-use quorate_util::outcome::Outcome;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Coordinator;

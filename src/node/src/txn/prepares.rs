@@ -10,9 +10,9 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant, task};
 use quorate_state::command::{Command, MoveElement, Prepare, Rejection, Replies, Reply, TxnId};
-use quorate_util::outcome::Outcome;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 

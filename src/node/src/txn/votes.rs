@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_common::error::Error;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::Replies;
-use quorate_util::outcome::Outcome;
 
 use super::not_applied;
 use super::shares::{AttemptResult, Failure};

@@ -19,9 +19,9 @@ use quorate_group::{Batch, Group};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock;
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
-use quorate_util::clock;
 
 use crate::limits::{
     DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,

@@ -14,14 +14,14 @@ use quorate_common::trace;
 use quorate_common::trace::TARGET;
 use quorate_group::{Batch, Contended, ProposeError};
 use quorate_primitives::codec::Decoder;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, NodeId, mutant};
+use quorate_runtime::random;
 use quorate_state::command::{
     Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
 };
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use quorate_transport::peer::CallError;
-use quorate_util::outcome::Outcome;
-use quorate_util::random;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument as _;
 

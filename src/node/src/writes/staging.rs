@@ -10,9 +10,9 @@ use quorate_group::Batch;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{STAGED_IMPORTS_MAX, STAGED_VALUES_MAX};
 use quorate_primitives::{GroupId, blocking};
+use quorate_runtime::random;
 use quorate_state::chunk::{ValueWriter, is_last};
 use quorate_state::command::{Command, Rejection, Reply, Stage, StageStart, TxnId};
-use quorate_util::random;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_common::error::{Error, ErrorKind};
 use quorate_group::ProposeError;
 use quorate_primitives::codec::DecodeError;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 use tokio::time::Instant;
 
 use crate::deadline::millis_until;

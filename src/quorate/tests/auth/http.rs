@@ -106,7 +106,7 @@ async fn health_is_public_but_details_require_a_token() {
 async fn failed_logins_are_rate_limited_but_valid_tokens_are_not() {
     let secured = AuthCluster::single().await;
     let limited = eventually("failed logins are rate-limited", async || {
-        let guess = quorate_util::random::bits64().to_string();
+        let guess = quorate_runtime::random::bits64().to_string();
         let reply = secured.call(Some(&guess), "GET", "/v1/kv/default/a", "").await;
         (reply.status == 429).then_some(reply)
     })

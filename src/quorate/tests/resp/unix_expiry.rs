@@ -1,6 +1,6 @@
 //! An expiry that is given as a Unix time is read back exactly, on every node and after a failover.
 
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 
 use crate::support::{Cluster, Redis, eventually};
 

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use quorate_common::config::Config;
+use quorate_runtime::clock::wall_ms;
 use quorate_transport::tls::Dialer;
 use quorate_transport::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
-use quorate_util::clock::wall_ms;
 use tempfile::TempDir;
 
 /// Returns a validity period from an hour ago until a day from now.

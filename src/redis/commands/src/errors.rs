@@ -8,7 +8,7 @@
 //! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/design/client-failover.md`.
 
 use quorate_common::error::{Error, ErrorKind};
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 
 use crate::protocol::Value;
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
 use quorate_common::client_memory::{ClientAccount, ClientMemory};
-use quorate_util::clock::boot_ms;
+use quorate_runtime::clock::boot_ms;
 use tokio::sync::{Notify, watch};
 
 use crate::command_table;

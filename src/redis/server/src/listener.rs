@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_auth::Denied;
+use quorate_runtime::clock;
 use quorate_transport::admission::{ConnectionAdmission, Ticket};
 use quorate_transport::limits::CLIENT_GRACE_PERIOD;
 use quorate_transport::listener::{Listener, accept, close, finish, refuse};
 use quorate_transport::tls::{ClientAcceptor, ClientListener, Identity, Port, RESP_PLAINTEXT_ERROR, Stream};
-use quorate_util::clock;
 use rustix::net::sockopt;
 use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::watch;

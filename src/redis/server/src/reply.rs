@@ -9,7 +9,7 @@ use quorate_commands::protocol::Value;
 use quorate_common::Few;
 use quorate_common::error::{Error, Result};
 use quorate_node::{ReadOk, WriteOk};
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 
 const QUOTED_BYTES_MAX: usize = 128;
 

@@ -19,9 +19,9 @@ use quorate_common::config::{Config, Consistency};
 use quorate_common::trace::SlowRequest;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
+use quorate_runtime::{clock, random};
 use quorate_state::command::Condition;
 use quorate_transport::admission::Ticket;
-use quorate_util::{clock, random};
 
 use crate::acl::rules::may_subscribe;
 use crate::arguments::{ARGUMENT_BYTES, detach_argument};

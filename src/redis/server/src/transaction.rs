@@ -25,10 +25,10 @@ use quorate_common::error::Error;
 use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_primitives::key::Key;
+use quorate_runtime::{clock, random};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
-use quorate_util::{clock, random};
 use tokio::time::Instant;
 
 use crate::classify::{Route, classify, is_slow_to_plan};

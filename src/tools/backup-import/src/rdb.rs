@@ -9,10 +9,10 @@ use bytes::Bytes;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::progress::Counter;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_runtime::clock::wall_ms;
 use quorate_state::command::Content;
 use quorate_state::map::{CopiedKey, Entry};
 use quorate_state::rdb::{RdbItem, RdbKey, RdbReader, RdbValue};
-use quorate_util::clock::wall_ms;
 
 use super::validate::describe_overlong;
 

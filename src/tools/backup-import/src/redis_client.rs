@@ -7,8 +7,8 @@ use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
 use quorate_cli_io::error::Failure;
 use quorate_commands::protocol::encode;
+use quorate_primitives::redact::{MASK, redact_url};
 use quorate_transport::tls::Dialer;
-use quorate_util::redact::{MASK, redact_url};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use anyhow::anyhow;
 use bytes::Bytes;
 use quorate_cli_io::error::Failure;
+use quorate_runtime::clock::wall_ms;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::{DumpError, RdbKey, RdbValue, load_libraries};
-use quorate_util::clock::wall_ms;
 
 use super::rdb;
 use super::redis_client::{RedisReply, RedisSession, command, refused_by_redis};

@@ -13,9 +13,9 @@ use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_cli_io::text_format::plural;
 use quorate_cluster::backup_repository::BackupStorage;
 use quorate_primitives::key::NamespaceId;
+use quorate_runtime::clock::wall_ms;
 use quorate_state::map::CopiedKey;
 use quorate_state::rdb::RdbItem;
-use quorate_util::clock::wall_ms;
 
 use super::imported_keys::{KeyId, key_id};
 use super::validate::{KeyChecker, describe, describe_unsupported};

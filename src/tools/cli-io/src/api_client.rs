@@ -10,8 +10,8 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails};
+use quorate_primitives::outcome::Outcome;
 use quorate_transport::tls::Dialer;
-use quorate_util::outcome::Outcome;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Failure, KeyName, Subject, failure_of};

@@ -5,8 +5,8 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::sync::OnceLock;
 
 use clap::ValueEnum;
-use quorate_util::outcome::Outcome;
-use quorate_util::redact::redact_urls_in;
+use quorate_primitives::outcome::Outcome;
+use quorate_primitives::redact::redact_urls_in;
 use serde_json::{Value, json};
 
 use crate::api_client::CliResponse;

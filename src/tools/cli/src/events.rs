@@ -5,7 +5,7 @@ use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::text_format::Table;
 use quorate_common::api_types::Event;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]

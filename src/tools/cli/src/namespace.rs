@@ -13,7 +13,7 @@ use quorate_common::namespace::{
     EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
 };
 use quorate_primitives::key::NUMBERED_NAMESPACES;
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 use serde_json::{Value, json};
 
 const NAMESPACES: &str = "/v1/namespaces";

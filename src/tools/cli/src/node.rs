@@ -13,7 +13,7 @@ use quorate_cluster::limits::META_VOTERS_TARGET;
 use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
 use quorate_common::health::named;
 use quorate_primitives::NodeId;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 use serde_json::json;
 use tokio::time::sleep;
 

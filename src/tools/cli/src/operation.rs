@@ -12,8 +12,8 @@ use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional};
 use quorate_common::api_types::{ClusterView, Operation, OperationState};
-use quorate_util::clock::wall_ms;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
+use quorate_runtime::clock::wall_ms;
 use serde_json::json;
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use quorate_cli_io::output;
 use quorate_cli_io::text_format::Table;
 use quorate_common::trace::SlowLogEntry;
 use quorate_primitives::NodeId;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]

@@ -11,7 +11,7 @@ use quorate_cli_io::output::{confirm, needs_confirmation, print_if_terminal};
 use quorate_cli_io::text_format::Table;
 use quorate_common::api_types::TokenView;
 use quorate_common::config::units;
-use quorate_util::clock;
+use quorate_runtime::clock;
 
 const TOKENS: &str = "/v1/tokens";
 

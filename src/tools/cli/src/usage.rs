@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use quorate_cli_io::error::Failure;
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 
 use crate::{Cli, help};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate_common::task_supervision::{TaskMonitor, poll_only_when_woken};
 use quorate_primitives::NodeId;
-use quorate_util::random;
+use quorate_runtime::random;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 //!
 //! Pure, except for the random numbers in keys: the caller provides the time and handles the files.
 
-use quorate_util::random;
+use quorate_runtime::random;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, SerialNumber,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_common::config::TlsFiles;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use rustls::ServerConfig;
 
 use super::certificate::Certificate;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_util::clock;
+use quorate_runtime::clock;
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -19,10 +19,10 @@ use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::random;
 use quorate_state::chunk::{Value, ValueAssembler, ValueWriter, is_last};
 use quorate_state::command::{Content, TxnId};
 use quorate_state::map::{Entry, Lookup, ValuePart};
-use quorate_util::random;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 

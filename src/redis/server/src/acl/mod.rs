@@ -15,7 +15,7 @@ use quorate_commands::plan::{Context, Plan};
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
 use quorate_primitives::key::NamespaceId;
-use quorate_util::clock;
+use quorate_runtime::clock;
 use rules::{Invocation, Refusal};
 
 use crate::classify::is_slow_to_plan;

@@ -36,10 +36,10 @@ use quorate_common::{Few, trace};
 use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
 use quorate_primitives::blocking;
 use quorate_primitives::key::Key;
+use quorate_primitives::outcome::Outcome;
+use quorate_runtime::clock;
 use quorate_state::command::{Command, Reply};
 use quorate_state::map::ValuePart;
-use quorate_util::clock;
-use quorate_util::outcome::Outcome;
 use tokio::time::Instant;
 use tracing::{Instrument as _, Span};
 

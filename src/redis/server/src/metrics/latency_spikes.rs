@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 
 use crate::limits::LATENCY_SPIKES_MAX;
 

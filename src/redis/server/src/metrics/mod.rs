@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quorate_commands::protocol::Value;
 use quorate_common::metrics::{RequestHistogram, Scrape};
 use quorate_common::per_thread::{PerThread, ShardedCounter};
-use quorate_util::clock::boot_ms;
+use quorate_runtime::clock::boot_ms;
 
 use crate::command_table;
 use crate::limits::{

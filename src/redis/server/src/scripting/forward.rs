@@ -20,9 +20,9 @@ use quorate_node::limits::KEY_WAIT_MARGIN_MAX;
 use quorate_node::{DelegatedProposal, Delegation};
 use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
+use quorate_primitives::outcome::Outcome;
+use quorate_runtime::clock;
 use quorate_state::command::ProposalTag;
-use quorate_util::clock;
-use quorate_util::outcome::Outcome;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Duration, Instant};
 

@@ -31,10 +31,10 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_runtime::{clock, random};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use quorate_state::reply_budget::ReplyBudget;
-use quorate_util::{clock, random};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 

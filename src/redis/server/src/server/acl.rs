@@ -6,7 +6,7 @@ use quorate_auth::{Caller, DEFAULT_USER, Selector, User};
 use quorate_commands::command_info;
 use quorate_commands::planners::args::{is_keyword, small_integer, syntax_error};
 use quorate_commands::protocol::Value;
-use quorate_util::random;
+use quorate_runtime::random;
 
 use super::command::{in_category, map};
 use super::{Call, help, subcommand_error};

@@ -30,9 +30,9 @@ use quorate_common::config::units;
 use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_node::BackupSchedule;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_runtime::clock::wall_ms;
 use quorate_state::backup::{BackupFrame, count_keys};
 use quorate_state::map::CopiedKey;
-use quorate_util::clock::wall_ms;
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::notice;
 use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup};
 use quorate_common::config::units;
-use quorate_util::clock::wall_ms;
+use quorate_runtime::clock::wall_ms;
 use time::{Date, Month};
 
 #[derive(Debug, clap::Args)]

@@ -1,7 +1,7 @@
 //! Converts a server's problem details to a CLI failure with a hint where one helps.
 
 use quorate_client::ProblemDetails;
-use quorate_util::outcome::Outcome;
+use quorate_primitives::outcome::Outcome;
 
 use super::{Exit, Failure, Hint, Subject};
 

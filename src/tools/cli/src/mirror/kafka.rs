@@ -13,7 +13,7 @@ use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::warn;
 use quorate_client::{ApiRequest, ChangeStream, Client, RawEvent, WatchOptions, decode_key, encode};
-use quorate_util::clock;
+use quorate_runtime::clock;
 use rskafka::chrono::DateTime;
 use rskafka::client::error::{Error as KafkaError, ProtocolError};
 use rskafka::client::partition::{Compression, PartitionClient, UnknownTopicHandling};

@@ -18,7 +18,7 @@ use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::text_format::plural;
 use quorate_client::{Mirror, MirrorStats, parse_endpoint};
 use quorate_common::metrics::Scrape;
-use quorate_util::redact::redact_url;
+use quorate_primitives::redact::redact_url;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 

@@ -10,8 +10,8 @@ use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
 use quorate_common::health::named;
+use quorate_runtime::clock::wall_ms;
 use quorate_state::map::SlotSpan;
-use quorate_util::clock::wall_ms;
 use serde_json::json;
 
 use super::{RepairArgs, failed};

@@ -9,7 +9,7 @@ use quorate_common::config::Config;
 use quorate_common::config::load::{Origin, RawSetting};
 use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
-use quorate_util::clock;
+use quorate_runtime::clock;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

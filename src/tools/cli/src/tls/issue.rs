@@ -1,9 +1,9 @@
 //! `quorate tls init`, `issue` and `renew`: create a CA, and issue and renew certificates with it.
 
 use quorate_cli_io::error::{Failure, quote};
+use quorate_runtime::random;
 use quorate_transport::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};
 use quorate_transport::tls::certificate::{Certificate, date};
-use quorate_util::random;
 use serde_json::{Value, json};
 
 use super::cert_dir::{TlsDir, read};

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::Output;
+use quorate_runtime::clock::wall_ms;
 use quorate_transport::tls::ca::Validity;
-use quorate_util::clock::wall_ms;
 
 const DAYS: u32 = 365;
 const CA_DAYS: u32 = 3650;

@@ -2,8 +2,8 @@
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::Format;
+use quorate_runtime::clock::wall_ms;
 use quorate_transport::tls::certificate::{Certificate, date};
-use quorate_util::clock::wall_ms;
 use serde_json::json;
 
 use super::ShowArgs;

@@ -16,9 +16,9 @@ use quorate_common::error::{ErrorKind, Result};
 use quorate_node::{Scan, Scope};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::SCAN_KEYS_MAX;
+use quorate_runtime::random;
 use quorate_state::command::{Command, Condition, Delete};
 use quorate_state::map::{Position, ValuePart};
-use quorate_util::random;
 
 use super::Overlay;
 use crate::keyspace::{self, Matched, filter_by_type};

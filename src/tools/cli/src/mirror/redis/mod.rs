@@ -33,8 +33,8 @@ use quorate_cli_io::signals::Signals;
 use quorate_client::{ApiRequest, Client, Mirror, MirrorError, MirrorErrorScope, MirrorStats};
 use quorate_common::api_types::NamespaceView;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
+use quorate_runtime::clock;
 use quorate_state::rdb::{dump_libraries, load_libraries};
-use quorate_util::clock;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
