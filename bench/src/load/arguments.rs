@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
-use quorate_common::config::units::{ParseError, strict_duration};
+use quorate_config::units::{ParseError, strict_duration};
 
 use super::mix::{Distribution, Mix, Ycsb};
 use crate::driver::target::Endpoint;

@@ -71,7 +71,7 @@ fn a_start_loads_every_group_and_its_tail() {
 
 #[test]
 fn due_tail_matches_the_snapshot_policy() {
-    let config = quorate_common::config::Config::default();
+    let config = quorate_config::Config::default();
     let interval = Duration::from_secs(config.snapshot_interval);
     let policy = Policy::new(config.snapshot_log, interval);
     let due = startup::Tail::read("due").unwrap();

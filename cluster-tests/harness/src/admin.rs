@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use hyper::Method;
-use quorate_common::api_types::{ClusterView, GroupView};
+use quorate_api::types::{ClusterView, GroupView};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

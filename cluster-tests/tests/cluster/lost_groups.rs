@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
+use quorate_api::health::HealthState;
+use quorate_api::types::ClusterView;
 use quorate_checker::history::Consistency;
-use quorate_common::api_types::ClusterView;
-use quorate_common::health::HealthState;
 use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::{admin, wait};
 use quorate_primitives::slot::slot_of;

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use hyper::Method;
+use quorate_api::types::{PlacementMode, RebalanceView};
 use quorate_checker::history::Outcome;
-use quorate_common::api_types::{PlacementMode, RebalanceView};
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_harness::cluster::{Cluster, Options};
 use quorate_harness::workload::Workload;
 use quorate_harness::{admin, short_or_full, wait};

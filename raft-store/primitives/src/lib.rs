@@ -38,3 +38,6 @@ pub mod task;
 pub type GroupId = u32;
 /// The id of a node. It is never reused after the node's disk is wiped.
 pub type NodeId = u64;
+
+/// A list that stores a single item without allocating.
+pub type Few<T> = smallvec::SmallVec<[T; 1]>;

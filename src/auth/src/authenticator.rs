@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use quorate_common::config::Secret;
-use quorate_common::rate_limit::RateLimiter;
+use quorate_config::Secret;
+use quorate_runtime::rate_limit::RateLimiter;
 use tokio::sync::watch;
 
 use crate::acl_log::AclLog;

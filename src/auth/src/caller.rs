@@ -6,8 +6,8 @@ use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use quorate_api::error::{Error, ErrorKind};
 use quorate_commands::command_info;
-use quorate_common::error::{Error, ErrorKind};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Access, Command};
 

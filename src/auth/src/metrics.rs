@@ -3,8 +3,8 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_common::metrics::Scrape;
-use quorate_common::per_thread::PerThread;
+use quorate_telemetry::metrics::Scrape;
+use quorate_telemetry::per_thread::PerThread;
 
 use crate::caller::Denied;
 

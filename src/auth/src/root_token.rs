@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use quorate_common::config::Secret;
+use quorate_config::Secret;
 
 use crate::limits::{ROOT_TOKEN_BYTES_MIN, TOKEN_BYTES_MAX};
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use proptest::prelude::*;
 use quorate_commands::command_info;
-use quorate_common::config::Secret;
+use quorate_config::Secret;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Branch, Command, Condition, Delete, Flush, Get, Incr};
 

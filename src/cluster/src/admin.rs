@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorate_common::api_types::{GroupView, NodeState, NodeView};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{GroupView, NodeState, NodeView};
 use quorate_node::deadline::left;
 use quorate_node::errors::nothing_written;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_common::api_types::Event;
-use quorate_common::config::online::Capacity;
-use quorate_common::error::{Error, Result};
-use quorate_common::health::FailureTolerance;
+use quorate_api::error::{Error, Result};
+use quorate_api::health::FailureTolerance;
+use quorate_api::types::Event;
+use quorate_config::online::Capacity;
 use quorate_group::{FrequencyChunk, ReadReport};
 use quorate_node::storage::Addresses;
 use quorate_node::storage::Shortage;

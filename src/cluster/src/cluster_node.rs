@@ -4,11 +4,11 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use quorate_common::error::Result;
-use quorate_common::trace::SlowRequest;
+use quorate_api::error::Result;
 use quorate_node::Node;
 use quorate_node::deadline::millis_until;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 

@@ -7,11 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::config::Config;
-use quorate_common::config::load::Origin;
-use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
-use quorate_common::config::settings::Setting;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::Config;
+use quorate_config::load::Origin;
+use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_config::settings::Setting;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;

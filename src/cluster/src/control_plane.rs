@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_common::api_types::NodeSpec;
+use quorate_api::types::NodeSpec;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::deadline::deadline_in;

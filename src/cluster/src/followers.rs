@@ -7,7 +7,7 @@
 //! replica of the group, or one that has missed the removal of voters.
 
 use futures_util::future::join_all;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::Storage;

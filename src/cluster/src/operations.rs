@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{Operation, OperationState};
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};

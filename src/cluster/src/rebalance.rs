@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_common::api_types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
+use quorate_api::types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::{conflict, invalid_value};
@@ -658,7 +658,7 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
     use quorate_node::metadata::new_operation;

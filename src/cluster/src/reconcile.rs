@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_group::{Batch, Group};
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};

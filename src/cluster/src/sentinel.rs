@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::requests::Requests;

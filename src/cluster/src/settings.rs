@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::{SettingView, SettingsView};
-use quorate_common::config::online::{
-    self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges,
-};
-use quorate_common::config::settings::Setting;
-use quorate_common::error::{Error, Result};
-use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_api::error::{Error, Result};
+use quorate_api::types::{SettingView, SettingsView};
+use quorate_config::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_config::online::{self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges};
+use quorate_config::settings::Setting;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::errors::{conflict, invalid_value, partly_applied};

@@ -10,7 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::storage::{DiskMonitor, IdentityFile};
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::FutureExt as _;
-use quorate_common::api_types::NodeSpec;
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::config::Config;
-use quorate_common::task_supervision::count_panics;
+use quorate_api::types::NodeSpec;
+use quorate_config::Config;
 use quorate_group::{
     AppendTimes, ChangeNotifier, GroupDeps, KeyEventFeed, SnapshotThrottle, settings, watch_leader_progress,
 };
@@ -18,8 +16,10 @@ use quorate_node::UserSettings;
 use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
 use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
 use quorate_primitives::{blocking, task};
+use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::clock::boot_ns;
 use quorate_runtime::random;
+use quorate_runtime::task_supervision::count_panics;
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_transport::tls::Security;

@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_common::api_types::{ReadyCheck, ReadyView};
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::config::Config;
+use quorate_api::types::{ReadyCheck, ReadyView};
+use quorate_config::Config;
+use quorate_runtime::client_memory::ClientMemory;
 use quorate_snapshots::SnapshotStore;
 use quorate_transport::tls::Security;
 use tokio::sync::OnceCell;

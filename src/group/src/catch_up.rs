@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::{GroupView, ReplicaView, Transfer, TransferPhase};
+use quorate_api::types::{GroupView, ReplicaView, Transfer, TransferPhase};
 use quorate_primitives::NodeId;
 use quorate_wal::GroupLogStats;
 use tokio::time::Instant;

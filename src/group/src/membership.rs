@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EmptyNode, RaftState};
-use quorate_common::health::named;
+use quorate_api::health::named;
 use quorate_primitives::{GroupId, NodeId, mutant, task};
 use raft_store::types::TypeConfig;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Instant as _, ServerState};
-use quorate_common::api_types::{GroupSummary, GroupView, ReplicaView};
+use quorate_api::types::{GroupSummary, GroupView, ReplicaView};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::BATCH_BYTES_TARGET;
 use quorate_primitives::{GroupId, NodeId};

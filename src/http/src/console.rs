@@ -8,7 +8,7 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 
 use crate::problem::ApiResult;
 use crate::response::ascii;

@@ -1,7 +1,7 @@
 //! Key versions as strong ETags, and conditional requests (RFC 9110 sections 8.8.3 and 13).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
 use quorate_state::command::Condition;
 
 use crate::problem::bad_request;
@@ -127,7 +127,7 @@ fn malformed(name: &HeaderName) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

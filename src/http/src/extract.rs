@@ -8,12 +8,12 @@ use axum::http::header;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_auth::{Caller, Denied};
-use quorate_common::error::ErrorKind::{
+use quorate_api::error::ErrorKind::{
     BadRequest, Internal, MediaType, Moving, NoLeader, NotReady, QueueFull, Timeout, TooLarge, UnknownGroup,
     UnknownNamespace, UnknownNode, UnknownOperation, UnknownToken,
 };
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_auth::{Caller, Denied};
 use quorate_node::deadline::Deadline;
 use quorate_primitives::{GroupId, NodeId};
 use serde::de::DeserializeOwned;

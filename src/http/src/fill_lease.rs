@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_node::{FillOptions, FillToken};
 use tokio::time::Instant;
 

@@ -2,9 +2,9 @@
 //! (draft-ietf-httpapi-idempotency-key-header).
 
 use axum::http::{HeaderMap, HeaderName};
+use quorate_api::error::Result;
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::Caller;
-use quorate_common::error::Result;
-use quorate_common::idempotency::IdempotencyKey;
 use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
 use crate::problem::bad_request;

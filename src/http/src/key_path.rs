@@ -7,7 +7,7 @@
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::Response;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 
 use crate::value_encoding::decode_base64;
 

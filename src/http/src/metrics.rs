@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
-use quorate_common::metrics::{RequestHistogram, Scrape};
-use quorate_common::per_thread::PerThread;
+use quorate_telemetry::metrics::{RequestHistogram, Scrape};
+use quorate_telemetry::per_thread::PerThread;
 
 const OPERATIONS: [&str; 8] = ["read", "write", "delete", "batch", "cluster", "health", "metrics", "other"];
 

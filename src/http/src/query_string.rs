@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::config::units::strict_duration;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::read_consistency::Consistency;
+use quorate_config::units::strict_duration;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
@@ -103,7 +103,7 @@ fn decode(text: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

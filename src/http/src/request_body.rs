@@ -8,8 +8,8 @@ use axum::http::HeaderValue;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
-use quorate_common::api_types;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types;
 use quorate_node::deadline::Deadline;
 use serde::Deserialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -116,7 +116,7 @@ impl<'de, V: Deserialize<'de>> Visitor<'de> for UniqueFields<V> {
 
 /// Returns whether a content type is JSON. The default type of `curl -d` counts as JSON.
 pub(crate) fn is_json(content_type: &HeaderValue) -> bool {
-    let normal = content_type.to_str().map(api_types::normalize_media_type).unwrap_or_default();
+    let normal = content_type.to_str().map(types::normalize_media_type).unwrap_or_default();
     let essence = normal.split(';').next().unwrap_or_default();
     matches!(essence, "application/json" | "text/json" | "application/x-www-form-urlencoded")
         || essence.ends_with("+json")

@@ -17,9 +17,9 @@ use axum::routing::{MethodFilter, MethodRouter};
 use futures_util::future::BoxFuture;
 use hyper::body::Body as _;
 use parking_lot::Mutex;
+use quorate_api::error::{Error, ErrorKind};
 use quorate_auth::Caller;
 use quorate_cluster::Starting;
-use quorate_common::error::{Error, ErrorKind};
 use quorate_node::NameResolution;
 use quorate_node::deadline::Deadline;
 

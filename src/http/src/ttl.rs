@@ -10,8 +10,8 @@
 //! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`.
 
 use axum::http::{HeaderMap, header};
-use quorate_common::config::units::{ParseErrorKind, strict_duration};
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::units::{ParseErrorKind, strict_duration};
 use quorate_node::errors::invalid_value;
 use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_state::command::Expiry;
@@ -78,7 +78,7 @@ fn checked(ms: Option<u64>) -> Result<u64> {
 mod tests {
     use axum::http::HeaderValue;
 
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_node::errors::invalid_value;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
@@ -295,7 +295,7 @@ fn integer(name: &str, field: Option<&RawValue>) -> Result<Option<i64>> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

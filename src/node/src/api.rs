@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_api::error::{Error, Result};
 use quorate_auth::Authenticator;
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::config::{Config, Consistency};
-use quorate_common::error::{Error, Result};
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::task_supervision::TaskMonitor;
-use quorate_common::trace;
-use quorate_common::trace::{AccessKind, Protocol, RequestStats, SlowLog};
+use quorate_config::namespace::ReplicationMode;
+use quorate_config::{Config, Consistency};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::HEAVY_READ_BYTES;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::client_memory::ClientMemory;
+use quorate_runtime::task_supervision::TaskMonitor;
 use quorate_state::backup::ImportChunk;
 use quorate_state::command::{Command, Condition, Invalidation, Reply};
 use quorate_state::map::{CopiedKey, Entry, Lookup, ValuePart};
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::{AccessKind, Protocol, RequestStats, SlowLog};
 use quorate_transport::tls::Security;
 use tokio::time::Instant;
 

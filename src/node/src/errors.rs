@@ -1,6 +1,6 @@
 //! Errors that several modules create, and changes to the outcome of an error.
 
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::outcome::Outcome;
 
 /// Marks an error as not applied, because it occurred before anything was written.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
+pub use quorate_config::limits::REQUEST_TIMEOUT_DEFAULT;
 pub use quorate_group::limits::READ_ATTEMPT_MAX;
 
 pub use quorate_group::limits::LEADERSHIP_TRANSFER_TIMEOUT;

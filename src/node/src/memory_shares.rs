@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_common::config::resource_plan::log_cache_bytes;
+use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Group, MemoryShare};
 use quorate_primitives::{GroupId, NodeId};
 

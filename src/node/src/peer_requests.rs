@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use quorate_common::trace::RequestTrace;
 use quorate_group::{NeedsSnapshot, serve_votes, wire};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::{GroupId, task};
+use quorate_telemetry::trace::RequestTrace;
 use quorate_transport::peer::{CallOrigin, Responder, Service};
 use tokio::task::coop::unconstrained;
 use tracing::{Instrument as _, Span};

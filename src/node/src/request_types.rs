@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Condition, Reply};
 use quorate_state::map::{Entry, KeyRead, Revision, ValuePart};
 
-pub use quorate_common::Few;
-pub use quorate_common::config::Consistency;
+pub use quorate_config::Consistency;
+pub use quorate_primitives::Few;
 
 /// A read of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use quorate_common::api_types::SlotRange;
+use quorate_api::types::SlotRange;
 use quorate_primitives::GroupId;
 use quorate_primitives::slot::{SLOTS, Slot};
 use quorate_state::map::SlotSet;

@@ -1,6 +1,6 @@
 //! The part of the node API with which a protocol adapter runs transactions of its own, such as scripts.
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::{Command, Txn};

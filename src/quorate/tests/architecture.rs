@@ -254,7 +254,7 @@ fn disabled_test_targets_contain_no_tests() {
     assert_unused("cfg(test)", &without_tests, &[]);
     for source in sources(WORKSPACE) {
         let has_doctests =
-            ["src/clients/rust/", "src/common/"].iter().any(|dir| source.path.starts_with(dir));
+            ["src/clients/rust/", "src/telemetry/"].iter().any(|dir| source.path.starts_with(dir));
         let comments = source.text.lines().filter_map(|line| line.trim().strip_prefix("//"));
         let mut languages = comments.filter_map(|line| line.split_once(" ```")).step_by(2);
         let is_runnable = languages.any(|(_, language)| !["text", "sh"].contains(&language));

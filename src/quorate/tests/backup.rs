@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};

@@ -2,7 +2,7 @@
 
 use quorate_cluster::ClusterNode;
 use quorate_cluster::recovery::lost_wal::{examine, set_aside};
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 use crate::support::{eventually, fresh_config};
 

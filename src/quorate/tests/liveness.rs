@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_primitives::{GroupId, NodeId};
 
 use crate::support::{Certs, Cluster, Server, eventually};

@@ -1,9 +1,22 @@
-//! What running code needs beside tokio: clocks and random numbers.
+//! What running code needs beside tokio: clocks, random numbers, and fair shares of a node's resources.
 //!
-//! [`clock`] reads boot time and wall time, and [`random`] returns random numbers. Call them instead of
-//! `SystemTime` and `rand`, so that the simulator can provide both (feature `simulation`).
+//! | Module | Provides |
+//! |---|---|
+//! | [`clock`], [`random`] | Boot time, wall time and random numbers |
+//! | [`task_supervision`] | Supervision of long-lived tasks, and cooperative yielding |
+//! | [`batching`] | Batches, in which concurrent requests share one execution |
+//! | [`client_memory`], [`rate_limit`] | Limits on the memory and the request rate of clients |
+//!
+//! Call [`clock`] and [`random`] instead of `SystemTime` and `rand`, so that the simulator can provide both
+//! (feature `simulation`). Applications link this crate through `quorate-client`, so it knows nothing of
+//! commands, Raft or the settings.
 
 #![forbid(unsafe_code)]
 
+pub mod batching;
+pub mod client_memory;
 pub mod clock;
+pub mod limits;
 pub mod random;
+pub mod rate_limit;
+pub mod task_supervision;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use quorate_common::limits::REQUEST_TIMEOUT_MAX;
+pub use quorate_config::limits::REQUEST_TIMEOUT_MAX;
 
 /// Largest frame between peers, in bytes.
 pub const FRAME_BYTES_MAX: usize = 80 << 20;

@@ -6,7 +6,7 @@ use quorate_commands::plan::{Applied, Context, KeyspaceOp, Plan, ReadResult};
 use quorate_commands::planners::spec::DataCommand;
 use quorate_commands::planners::{find, find_step};
 use quorate_commands::protocol::Value;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_primitives::slot::SLOTS;

@@ -8,7 +8,7 @@ use hyper::Method;
 use quorate_checker::history::{Consistency, Input, Output};
 use quorate_checker::write_loss_window;
 use quorate_checker::write_loss_window::{AcknowledgedWrite, Losses};
-use quorate_common::config::Config;
+use quorate_config::Config;
 use serde_json::{Value, json};
 
 use super::RECOVERY_TIMEOUT;

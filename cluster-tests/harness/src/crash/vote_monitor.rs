@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use hyper::Method;
-use quorate_common::api_types::{GroupSummary, GroupView};
+use quorate_api::types::{GroupSummary, GroupView};
 use serde_json::Value;
 use tokio::task::AbortHandle;
 use tokio::time::{interval, timeout};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use hyper::Method;
+use quorate_api::types::{ClusterView, GroupSummary};
 use quorate_checker::history::{Consistency, Input, Outcome};
-use quorate_common::api_types::{ClusterView, GroupSummary};
 use serde_json::Value;
 use tokio::time::Instant;
 

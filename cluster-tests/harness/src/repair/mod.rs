@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use hyper::Method;
-use quorate_common::api_types::NodeState;
-use quorate_common::health::HealthState;
+use quorate_api::health::HealthState;
+use quorate_api::types::NodeState;
 use serde_json::Value;
 use tokio::time::sleep;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_api::types::OperationState;
 use quorate_checker::hash_field::FieldReply;
 use quorate_checker::history::{Consistency, Input, Operation, Outcome};
-use quorate_common::api_types::OperationState;
 use quorate_node::Read;
 use quorate_primitives::GroupId;
 use quorate_primitives::slot::Slot;

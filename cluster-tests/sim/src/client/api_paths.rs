@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
+use quorate_config::namespace::ReplicationMode;
 use quorate_node::{Order, WriteOk};
 use quorate_state::command::{Command, Get, Reply};
 use quorate_state::map::ValuePart;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::error::Error;
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Expect, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
-use quorate_common::config::read_consistency::Consistency as Fresh;
-use quorate_common::error::Error;
+use quorate_config::read_consistency::Consistency as Fresh;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;

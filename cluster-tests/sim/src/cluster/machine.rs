@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_cluster::ClusterNode;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_http::NodeInProcess;
 use quorate_primitives::key::Key;
 use quorate_primitives::simulation;

@@ -17,7 +17,7 @@ use std::path::Path;
 use quorate_checker::history::Operation;
 use quorate_checker::transactions::Transaction;
 use quorate_cluster::ClusterNode;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
@@ -126,7 +126,7 @@ impl Cluster {
             groups: self.plan.groups,
             replication_factor: self.plan.replication_factor,
             rebalance: false,
-            log_segment: quorate_common::config::validation::LOG_SEGMENT_MIN,
+            log_segment: quorate_config::validation::LOG_SEGMENT_MIN,
             snapshot_log: self.plan.snapshot_log,
             snapshot_interval: self.plan.snapshot_interval,
             heartbeat,

@@ -4,9 +4,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_api::types::ReadyView;
 use quorate_cluster::ClusterNode;
 use quorate_cluster::simulation::{Parts, wal_options};
-use quorate_common::api_types::ReadyView;
 use quorate_http::NodeInProcess;
 use quorate_snapshots::SnapshotStore;
 use quorate_wal::{LogSteps, SharedLog};

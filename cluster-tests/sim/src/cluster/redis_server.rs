@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_client::Client;
 use quorate_cluster::ClusterNode;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_http::NodeInProcess;
 use quorate_redis_server::Resp;
 use quorate_transport::tls::Stream;

@@ -1,8 +1,8 @@
 //! Administrative operations as simulator faults: leadership transfers, snapshots, membership changes, slot
 //! migrations and node replacement.
 
+use quorate_api::types::OperationState;
 use quorate_cluster::{ClusterNode, GroupChange};
-use quorate_common::api_types::OperationState;
 use quorate_primitives::slot::SLOTS;
 use rand::Rng;
 use rand::seq::IndexedRandom;

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::error::Error;
 use quorate_cluster::ClusterNode;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Error;
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Read, WriteOk};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::outcome::Outcome;

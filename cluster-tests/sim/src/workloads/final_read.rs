@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Error;
+use quorate_api::error::Error;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Read, ReadOk};
 use quorate_primitives::key::Key;
 use quorate_state::map::ValuePart;
@@ -47,7 +47,7 @@ pub(super) fn read_metadata(
         found.is_some()
     })?;
     let mut found = found.unwrap_or_default();
-    let lost = || Err(Error::of_read(quorate_common::error::ErrorKind::Timeout, "no response"));
+    let lost = || Err(Error::of_read(quorate_api::error::ErrorKind::Timeout, "no response"));
     found.resize_with(count, lost);
     Ok(found)
 }

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_cluster::ClusterNode;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::idempotency::IdempotencyKey;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Fence, FillLease, FillOptions, LockAcquisition, LockResult, Read, lock_key};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;

@@ -3,7 +3,7 @@
 //! The node that receives the schedule writes a file. Every node then writes, lists and deletes a file of its
 //! own, and reads the first one, which shows that all of them use the same directory or bucket.
 
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
 use quorate_node::errors::invalid_value;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::random_id;

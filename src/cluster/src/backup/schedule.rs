@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
-use quorate_common::api_types::Operation;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::Operation;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::metadata::META_GROUP;

@@ -14,7 +14,7 @@ mod writer;
 
 use std::collections::BTreeMap;
 
-use quorate_common::namespace::NamespaceSettings;
+use quorate_config::namespace::NamespaceSettings;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
 use serde::{Deserialize, Serialize};

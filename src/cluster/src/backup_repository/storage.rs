@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use quorate_common::error::Error;
+use quorate_api::error::Error;
 use quorate_node::errors::invalid_value;
 use quorate_node::metadata::backup_schedule::BackupSchedule;
 use quorate_primitives::redact::{has_credentials, redact_url};

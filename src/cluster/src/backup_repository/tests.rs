@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_primitives::slot::SLOTS;

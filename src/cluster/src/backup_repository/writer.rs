@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use quorate_common::error::Error;
+use quorate_api::error::Error;
 use quorate_state::backup::{BackupFrame, BackupReader};
 
 use super::storage::StorageWriter;

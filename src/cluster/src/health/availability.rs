@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_common::health::FailureTolerance;
+use quorate_api::health::FailureTolerance;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
@@ -244,8 +244,8 @@ impl Survey {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::config::Config;
-    use quorate_common::config::online::Capacity;
+    use quorate_config::Config;
+    use quorate_config::online::Capacity;
 
     use super::*;
     use crate::admin_requests::LedGroup;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_common::api_types::{ConsistencyView, Mismatch, Operation, ReplicaView, TransferPhase};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{ConsistencyView, Mismatch, Operation, ReplicaView, TransferPhase};
 use quorate_group::limits::whole_state_timeout;
 use quorate_group::{Batch, ReplicaDigests};
 use quorate_node::Node;

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::{ClusterView, Event, Operation, OperationState, TransferPhase};
-use quorate_common::config::online::EVICTION_POLICY;
-use quorate_common::health::{GroupHealth, HealthState, named};
+use quorate_api::health::{GroupHealth, HealthState, named};
+use quorate_api::types::{ClusterView, Event, Operation, OperationState, TransferPhase};
+use quorate_config::online::EVICTION_POLICY;
 use quorate_group::Group;
 use quorate_node::catalog::namespaces::display_name;
 use quorate_node::catalog::store::MetadataStore;

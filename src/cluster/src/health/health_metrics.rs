@@ -1,10 +1,10 @@
 //! The metrics of the health model, of transfers and of the consistency check.
 
-use quorate_common::api_types::{
+use quorate_api::health::GroupHealth;
+use quorate_api::types::{
     ConsistencyView, GroupView, Operation, PlacementMode, ReplicaTransfer, Transfer, TransferPhase,
 };
-use quorate_common::health::GroupHealth;
-use quorate_common::metrics::Scrape;
+use quorate_telemetry::metrics::Scrape;
 
 /// Reports the health and the placement of the groups that this node leads.
 pub(super) fn groups(led: &[GroupView], scrape: &mut Scrape) {

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_common::api_types::{KeyReport, ReportedKey};
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::{KeyReport, ReportedKey};
 use quorate_group::KeyAccesses;
 use quorate_node::catalog::namespaces::display_name;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;

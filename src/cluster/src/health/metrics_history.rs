@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use parking_lot::Mutex;
-use quorate_common::api_types::{HistoryView, PeriodView};
-use quorate_common::client_memory::ClientMemory;
-use quorate_common::error::Result;
-use quorate_common::metrics::REQUEST_BUCKETS_US;
+use quorate_api::error::Result;
+use quorate_api::types::{HistoryView, PeriodView};
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
 use quorate_node::{Node, cpu_seconds};
 use quorate_primitives::{GroupId, NodeId, blocking};
+use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::clock::wall_ms;
+use quorate_telemetry::metrics::REQUEST_BUCKETS_US;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::AdminClient;

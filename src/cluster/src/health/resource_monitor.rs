@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use quorate_common::api_types::NodeView;
-use quorate_common::config::units::format_bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::NodeView;
+use quorate_config::units::format_bytes;
 use quorate_group::Group;
 use quorate_node::errors::conflict;
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
-use quorate_common::api_types::NodeSpec;
+use quorate_api::types::NodeSpec;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::metadata::ClusterMetadata;
 use quorate_node::rpc;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use parking_lot::Mutex;
-use quorate_common::api_types::NodeSpec;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::limits::NODES_MAX;
-use quorate_common::namespace::KeyspaceEventFlags;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::NodeSpec;
+use quorate_config::limits::NODES_MAX;
+use quorate_config::namespace::KeyspaceEventFlags;
 use quorate_group::Group;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;

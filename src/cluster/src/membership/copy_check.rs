@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Context as _;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
 use quorate_primitives::NodeId;
 use quorate_transport::peer::{Duplicate, Transport};

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_group::ChangeError;
 use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};

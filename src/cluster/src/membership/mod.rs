@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use quorate_common::api_types::{NodeSpec, NodeState, NodeView, Operation, OperationState};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{NodeSpec, NodeState, NodeView, Operation, OperationState};
 use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 /// Addresses that are reserved for documentation (RFC 5737 and 3849), and so are reached by the default
 /// route.

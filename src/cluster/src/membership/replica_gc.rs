@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::GroupView;
-use quorate_common::config::Consistency;
+use quorate_api::types::GroupView;
+use quorate_config::Consistency;
 use quorate_group::{Group, GroupQuery};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_common::api_types::Operation;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::Operation;
 use quorate_group::Batch;
 use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::errors::{conflict, invalid_value};

@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group, LeadershipProof, MigrationSource, ProposeError, ReleasedSlots};
 use quorate_node::deadline::Deadline;
 use quorate_node::errors::{conflict, nothing_written};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use copy::SlotCopier;
-use quorate_common::api_types::{Operation, Transfer, TransferPhase};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{Operation, Transfer, TransferPhase};
 use quorate_group::Group;
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
 use quorate_group::{Batch, ChangeError, LeadershipProof};
 use quorate_node::Node;
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;

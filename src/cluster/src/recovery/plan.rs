@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
-use quorate_common::health::named;
+use quorate_api::health::named;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::{Addresses, PendingRecovery};
 use quorate_primitives::{GroupId, NodeId, mutant};

@@ -1,6 +1,6 @@
 //! Nodes that come back under other addresses.
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::NodeId;
 
 use super::fakes::SingleNode;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_common::api_types::NodeSpec;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::NodeSpec;
 use quorate_group::simulation_probe::Role;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::ClusterMetadata;

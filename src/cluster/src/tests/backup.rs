@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
 use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, ImportChunk, PageReader};
 use quorate_state::command::{Command, Content, Txn, TxnId};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
+use quorate_config::Config;
 use quorate_node::rpc;
 use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 

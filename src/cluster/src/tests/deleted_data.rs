@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::Scope;
 use quorate_runtime::random;
 use tokio::time::{Instant, sleep};

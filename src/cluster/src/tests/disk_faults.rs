@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::api_types::NodeSpec;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
+use quorate_api::types::NodeSpec;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::outcome::Outcome;
 
 use super::fakes::SingleNode;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};

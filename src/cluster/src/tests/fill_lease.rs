@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{FillLease, FillOptions, Read};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Invalidation, Reply, Set, Tags};
 use quorate_state::map::ValuePart;

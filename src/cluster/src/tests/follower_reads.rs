@@ -1,9 +1,9 @@
 //! Linearizable reads at followers: expiry, locks, slot migration, and the order of pipelined reads.
 
 use bytes::Bytes;
-use quorate_common::api_types::OperationState;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::OperationState;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Read, ReadOk};
 use quorate_primitives::GroupId;
 use quorate_state::command::{Command, Expiry, TxnId};

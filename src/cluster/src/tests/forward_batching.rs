@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_common::config::Config;
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::Config;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::simulation::TestRng;
 use tokio::time::Instant;
 

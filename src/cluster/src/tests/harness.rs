@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_common::config::Config;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::Config;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Read, WriteOk};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::fault_injection::FaultySnapshots;

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::join;
-use quorate_common::error::{ErrorKind, Result};
-use quorate_common::idempotency::IdempotencyKey;
+use quorate_api::error::{ErrorKind, Result};
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_node::WriteOk;
 use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_common::config::Config;
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::Config;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_primitives::NodeId;
 use quorate_primitives::simulation::TestRng;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{ErrorKind, Result};
+use quorate_api::error::{ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{KeyCount, Scan, ScanPage, Scope};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::slot::slot_of;

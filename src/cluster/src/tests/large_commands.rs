@@ -1,6 +1,6 @@
 //! Commands that are written as several log entries.
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::limits::CHUNK_BYTES;
 use quorate_state::command::{Append, Command, Condition, Content, Reply};
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Fence, LockAcquisition, LockResult, Read, lock_key};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Append, Command, Condition, Content, Reply};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::{Operation, OperationState};
+use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::new_operation;
 use quorate_node::{Read, ReadOk, Scope};
 use quorate_primitives::GroupId;

@@ -1,7 +1,7 @@
 //! The consistency check, online settings and events.
 
-use quorate_common::api_types::{ConsistencyView, OperationState};
-use quorate_common::health::HealthState;
+use quorate_api::health::HealthState;
+use quorate_api::types::{ConsistencyView, OperationState};
 use quorate_state::command::BatchBuilder;
 
 use super::fakes::{key, within};

@@ -1,10 +1,10 @@
 //! The commands of a pipeline take effect in order and fail individually, in any number of groups.
 
 use futures_util::future::join_all;
-use quorate_common::api_types::OperationState;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
-use quorate_common::namespace::ReplicationMode;
+use quorate_api::error::Result;
+use quorate_api::types::OperationState;
+use quorate_config::namespace::ReplicationMode;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Completed, Order, Read, Stop, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Get, Incr, Rejection, Rename, Reply, Txn};

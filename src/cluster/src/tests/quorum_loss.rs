@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Outcome;
+use quorate_api::error::Outcome;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::rpc;

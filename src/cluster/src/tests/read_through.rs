@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_common::error::{ErrorKind, Result};
-use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
+use quorate_api::error::{ErrorKind, Result};
+use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
 use quorate_node::limits::ORIGIN_FAILURES_MAX;
 use quorate_node::{LoadedKey, LockAcquisition};
 use quorate_primitives::key::Key;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::api_types::{OperationState, RebalanceSettings};
-use quorate_common::config::Config;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
+use quorate_api::types::{OperationState, RebalanceSettings};
+use quorate_config::Config;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
 use quorate_primitives::slot::SLOTS;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::NodeId;
 

@@ -1,7 +1,7 @@
 //! A node that leaves a group deletes everything but its vote, and can rejoin later.
 
-use quorate_common::api_types::OperationState;
-use quorate_common::config::read_consistency::Consistency;
+use quorate_api::types::OperationState;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::storage::IdentityFile;
 use quorate_primitives::{GroupId, NodeId};
 

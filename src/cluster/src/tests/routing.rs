@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery, QueryOutput, QueryResult};
 use quorate_node::rpc;
 use quorate_node::rpc::{Declined, Forwarded, GroupRead, GroupResponse};

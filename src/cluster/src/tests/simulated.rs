@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::Config;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::Config;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::simulation_probe::Role;
 use quorate_node::WriteOk;
 use quorate_node::metadata::META_GROUP;

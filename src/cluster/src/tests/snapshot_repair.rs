@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
+use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::{GroupId, NodeId};
 

@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use quorate_common::api_types::{GroupView, OperationState};
-use quorate_common::config::read_consistency::Consistency;
+use quorate_api::types::{GroupView, OperationState};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery};
 use quorate_node::limits::ROUTE_PAUSE;
 use quorate_node::metadata::META_GROUP;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_node::rpc;
 use quorate_node::rpc::{GroupRead, GroupResponse};

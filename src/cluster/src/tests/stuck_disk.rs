@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_common::api_types::OperationState;
-use quorate_common::config::Config;
-use quorate_common::error::{ErrorKind, Result};
+use quorate_api::error::{ErrorKind, Result};
+use quorate_api::types::OperationState;
+use quorate_config::Config;
 use quorate_group::{Batch, ChangeError};
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::{GroupId, NodeId};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::Read;
 use quorate_primitives::GroupId;
@@ -223,7 +223,7 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let results = single.control().requests.read_by_transaction(&reads, within(LONG)).await;
     assert_eq!(results.len(), reads.len());
     for result in results {
-        assert_eq!(result.unwrap_err().kind, quorate_common::error::ErrorKind::TooLarge);
+        assert_eq!(result.unwrap_err().kind, quorate_api::error::ErrorKind::TooLarge);
     }
 }
 

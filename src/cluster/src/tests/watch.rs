@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_api::types::{Operation, OperationState};
+use quorate_config::read_consistency::Consistency;
 use quorate_node::{Scan, Scope, WatchCursor, WatchEvent, WatchSpec};
 use quorate_primitives::codec::put_varint;
 use quorate_primitives::slot::SLOTS;

@@ -1,6 +1,6 @@
 //! Replicas spread across zones, so that the cluster survives the loss of any zone.
 
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::NodeId;
 
 use super::harness::{TestCluster, read, set, until, write};

@@ -26,7 +26,7 @@ use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::{Mutex, RwLock};
 use policy::{Candidate, EvictionContext, choose};
-use quorate_common::namespace::{EvictionPolicy, NamespaceCatalog, ReplicationMode};
+use quorate_config::namespace::{EvictionPolicy, NamespaceCatalog, ReplicationMode};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, FILL_LEASES, NamespaceId};
 use quorate_primitives::slot::SLOTS;
 use quorate_state::command::{Command, Evict, Victim};

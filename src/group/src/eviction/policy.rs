@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_common::namespace::EvictionPolicy;
+use quorate_config::namespace::EvictionPolicy;
 use quorate_state::command::Victim;
 use quorate_state::map::EvictionCandidate;
 

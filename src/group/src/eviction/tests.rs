@@ -1,7 +1,7 @@
 //! Eviction tests, which replay requests against a cache that is too small for all keys.
 
 use bytes::Bytes;
-use quorate_common::namespace::NamespaceSettings;
+use quorate_config::namespace::NamespaceSettings;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
     BatchBuilder, Condition, Content, Delete, Expiry, Prepare, Set, SetNamespaces, Txn, TxnId,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_common::namespace::ReplicationMode;
+use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::mutant;
 use quorate_state::command::{Command, Replies, Reply, decode_commands};
 use tokio::sync::Notify;

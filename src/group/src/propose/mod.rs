@@ -25,16 +25,16 @@ use cleanup::{Cleanup, finished_by};
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use pause::{GatePass, PauseGate};
-use quorate_common::metrics::{Histogram, histogram};
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::trace;
-use quorate_common::trace::{RequestStats, TARGET};
+use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::{NodeId, task};
 use quorate_state::command::{
     BatchBuilder, Command, CommandBatch, ProposalTag, Replies, Reply, SetNamespaces, SkipVersions,
     TaggedProposal, encode_commands, is_cleanup,
 };
+use quorate_telemetry::metrics::{Histogram, histogram};
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::{RequestStats, TARGET};
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use raft_store::types::{Callback, LeaderId, TypeConfig};
 use throttle::WriteThrottle;

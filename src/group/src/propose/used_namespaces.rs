@@ -1,6 +1,6 @@
 //! The namespaces that a batch uses, as its sender knows them (`docs/design/metadata.md`).
 
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::mutant;
 use quorate_state::command::Rejection;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::limits::{BATCH_BUSY_REQUESTS_MIN, BATCH_BUSY_WAIT_MAX};
+use quorate_runtime::limits::{BATCH_BUSY_REQUESTS_MIN, BATCH_BUSY_WAIT_MAX};
 use quorate_state::command::{BatchBuilder, CommandBatch};
 use tokio::sync::Notify;
 use tokio::task::yield_now;

@@ -4,7 +4,7 @@
 //! majority that has voted for no later leader. Nothing here wakes openraft or relies on a clock:
 //! `docs/design/reads.md` has the safety argument.
 //!
-//! One round serves every read of a [batch](quorate_common::batching). A read never joins a round in flight,
+//! One round serves every read of a [batch](quorate_runtime::batching). A read never joins a round in flight,
 //! because a write that precedes the read may be newer than that round's index. It starts another one.
 //! openraft's own rounds would wait for the heartbeats in flight, so they are used only to renew a lease.
 //!
@@ -26,11 +26,11 @@ use futures_util::stream::FuturesUnordered;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use parking_lot::Mutex;
-use quorate_common::batching::Batches;
-use quorate_common::trace;
-use quorate_common::trace::TARGET;
 use quorate_primitives::{NodeId, mutant};
+use quorate_runtime::batching::Batches;
 use quorate_runtime::clock::boot_ms;
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::TARGET;
 use raft_store::PublishedState;
 use raft_store::types::{LeaderId, StoredMembership};
 use serde::{Deserialize, Serialize};

@@ -8,9 +8,9 @@ use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_common::client_memory::wait_for_evictions;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::mutant;
+use quorate_runtime::client_memory::wait_for_evictions;
 use quorate_state::command::Condition;
 use quorate_state::map::{
     Entry, KeyPage, KeyRead, Lookup, Revision, ScanRequest, SlotSpan, TtlMap, Usage, ValuePart,

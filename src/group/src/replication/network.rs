@@ -21,11 +21,11 @@ use openraft::raft::{
 use openraft::storage::Snapshot;
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
-use quorate_common::config::resource_plan::MemoryPlan;
-use quorate_common::metrics::{Histogram, delay_histogram};
+use quorate_config::resource_plan::MemoryPlan;
 use quorate_primitives::codec::{DecodeError, Decoder, put_option, put_u64, put_value};
 use quorate_primitives::{GroupId, NodeId, mutant};
 use quorate_snapshots::StoredSnapshot;
+use quorate_telemetry::metrics::{Histogram, delay_histogram};
 use quorate_transport::peer::{CallError, Lane, Service, Transport};
 use raft_store::messages;
 use raft_store::types::{LeaderId, Membership, TypeConfig, Vote};

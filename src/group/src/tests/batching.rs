@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_common::namespace::ReplicationMode;
+use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::limits::{BATCH_COMMANDS_MAX, ENTRY_BUDGET_BYTES};
 use quorate_state::command::{Command, Get, Reply};
 use tokio::task::JoinHandle;

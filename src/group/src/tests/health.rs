@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
-use quorate_common::health::{GroupHealth, HealthState};
+use quorate_api::health::{GroupHealth, HealthState};
 use quorate_primitives::NodeId;
 use quorate_state::command::Command;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_config::resource_plan::MemoryPlan;
 use quorate_primitives::GroupId;
 use quorate_state::map::KeyEvent;
 use tokio::sync::Notify;

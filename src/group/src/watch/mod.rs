@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_config::resource_plan::MemoryPlan;
 use quorate_primitives::key::{Key, NAMESPACE_BYTES};
 use quorate_primitives::slot::{Slot, slot_of};
 use quorate_state::command::{Invalidation, SkipVersions};

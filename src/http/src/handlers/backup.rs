@@ -9,11 +9,11 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
-use quorate_cluster::backup_repository::BackupHead;
-use quorate_common::error::ErrorKind::{
+use quorate_api::error::ErrorKind::{
     BadKey, Conflict, DiskFull, InvalidValue, Miss, OperationRunning, QueueFull, QuotaExceeded,
 };
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_cluster::backup_repository::BackupHead;
 use quorate_node::errors::nothing_written;
 use quorate_node::{BackupSchedule, ImportCounts, JsonCommands};
 use quorate_primitives::codec::{DecodeError, Decoder};

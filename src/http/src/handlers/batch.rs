@@ -12,10 +12,10 @@ use std::pin::pin;
 
 use axum::extract::State;
 use futures_util::future::join_all;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{Caller, KeyAccess};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{NameResolution, Read, WriteOk};
+use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Condition};
 use quorate_state::map::{Entry, ValuePart};
 use serde::{Deserialize, Serialize};

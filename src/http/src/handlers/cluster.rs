@@ -1,11 +1,11 @@
 //! `/v1/cluster`: cluster status, bootstrap, membership, rebalancing, settings and events.
 
 use axum::extract::State;
-use quorate_cluster::TinyMemory;
-use quorate_common::api_types::{
+use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNode};
+use quorate_api::types::{
     ClusterView, Event, HistoryView, NodeSpec, NodeView, RebalanceSettings, RebalanceView, SettingsView,
 };
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNode};
+use quorate_cluster::TinyMemory;
 use quorate_node::errors::partly_applied;
 use quorate_primitives::NodeId;
 use serde::{Deserialize, Serialize};

@@ -2,11 +2,11 @@
 //! snapshots.
 
 use axum::extract::State;
-use quorate_cluster::GroupChange;
-use quorate_common::api_types::{GroupSummary, GroupView, PlacementMode};
-use quorate_common::error::ErrorKind::{
+use quorate_api::error::ErrorKind::{
     Conflict, DiskFull, InvalidValue, OperationRunning, UnknownGroup, UnknownNode,
 };
+use quorate_api::types::{GroupSummary, GroupView, PlacementMode};
+use quorate_cluster::GroupChange;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};

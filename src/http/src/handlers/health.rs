@@ -5,10 +5,10 @@ use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use quorate_api::error::{Error, ErrorKind};
+use quorate_api::types::{ReadyCheck, ReadyView};
 use quorate_auth::{Denied, Right};
 use quorate_cluster::Starting;
-use quorate_common::api_types::{ReadyCheck, ReadyView};
-use quorate_common::error::{Error, ErrorKind};
 use quorate_node::errors::nothing_written;
 
 use crate::AppState;

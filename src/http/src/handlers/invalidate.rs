@@ -2,8 +2,8 @@
 
 use axum::extract::State;
 use bytes::Bytes;
+use quorate_api::error::ErrorKind::{DiskFull, InvalidValue, UnknownNamespace};
 use quorate_auth::KeyAccess;
-use quorate_common::error::ErrorKind::{DiskFull, InvalidValue, UnknownNamespace};
 use quorate_node::errors::invalid_value;
 use quorate_primitives::limits::KEY_BYTES_MAX;
 use quorate_state::command::{Invalidation, Tags};

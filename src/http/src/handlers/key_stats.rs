@@ -1,9 +1,9 @@
 //! `/v1/cluster/hot-keys` and `/v1/cluster/big-keys`: reports on the keys of all namespaces.
 
 use axum::extract::State;
+use quorate_api::error::Result;
+use quorate_api::types::KeyReport;
 use quorate_cluster::limits::REPORTED_KEYS_MAX;
-use quorate_common::api_types::KeyReport;
-use quorate_common::error::Result;
 
 use crate::AppState;
 use crate::extract::AdminRequest;

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_common::error::ErrorKind::{Miss, NotANumber};
+use quorate_api::error::ErrorKind::{Miss, NotANumber};
 use quorate_primitives::blocking;
 
 use crate::extract::RequestBody;

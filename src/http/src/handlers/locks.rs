@@ -3,11 +3,11 @@
 use axum::extract::{FromRequestParts, State};
 use axum::http::Method;
 use axum::http::request::Parts;
-use quorate_auth::KeyAccess;
-use quorate_common::error::Error;
-use quorate_common::error::ErrorKind::{
+use quorate_api::error::Error;
+use quorate_api::error::ErrorKind::{
     BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
 };
+use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
 use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
 use quorate_primitives::key::Key;

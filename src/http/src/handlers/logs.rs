@@ -3,10 +3,11 @@
 //! nodes.
 
 use axum::extract::State;
+use quorate_api::error::{Error, ErrorKind};
 use quorate_auth::Caller;
-use quorate_common::error::{Error, ErrorKind};
-use quorate_common::trace::log_filter::LogFilterError;
-use quorate_common::trace::{LoggedKey, SlowLogEntry, SlowRequest, log_filter};
+use quorate_config::log_filter;
+use quorate_config::log_filter::LogFilterError;
+use quorate_telemetry::trace::{LoggedKey, SlowLogEntry, SlowRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::AppState;

@@ -3,8 +3,8 @@
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
-use quorate_common::error::ErrorKind;
-use quorate_common::metrics::TEXT_FORMAT;
+use quorate_api::error::ErrorKind;
+use quorate_telemetry::metrics::TEXT_FORMAT;
 
 use crate::AppState;
 use crate::route::{Route, RouteAccess, Schema};

@@ -8,8 +8,8 @@ use axum::http::{HeaderName, StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::stream;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::{KeyAccess, Right};
-use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::errors::invalid_value;
 use quorate_node::{
     KnownDeletion, MIRROR_CURSORS, MirroredParts, MirroredState, decode_states, encode_states,

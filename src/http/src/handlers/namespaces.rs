@@ -1,10 +1,10 @@
 //! `/v1/namespaces`: namespace management, including quotas and usage.
 
 use axum::extract::State;
-use quorate_common::api_types::{NamespaceConfig, NamespaceView};
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
-use quorate_common::error::{Error, ErrorKind};
-use quorate_common::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
+use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownNamespace};
+use quorate_api::error::{Error, ErrorKind};
+use quorate_api::types::{NamespaceConfig, NamespaceView};
+use quorate_config::namespace::{MEMORY_QUOTA_MIN, NamespaceSettings};
 use quorate_node::errors::invalid_value;
 use quorate_primitives::key::NamespaceId;
 use serde::{Deserialize, Serialize};

@@ -3,9 +3,9 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use quorate_common::api_types::{Operation, OperationState};
-use quorate_common::error::Error;
-use quorate_common::error::ErrorKind::{Conflict, OperationRunning, WouldLoseQuorum};
+use quorate_api::error::Error;
+use quorate_api::error::ErrorKind::{Conflict, OperationRunning, WouldLoseQuorum};
+use quorate_api::types::{Operation, OperationState};
 use quorate_node::errors::partly_applied;
 use serde::Serialize;
 use tokio::time::Instant;

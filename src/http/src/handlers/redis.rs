@@ -4,7 +4,7 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_node::JsonCommands;
 use quorate_primitives::blocking;
 use quorate_primitives::limits::HEAVY_STRING_BYTES;

@@ -8,8 +8,8 @@ use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
+use quorate_api::error::{Error, Result};
 use quorate_auth::KeyAccess;
-use quorate_common::error::{Error, Result};
 use quorate_node::{Consistency, Scan, ScanPage, Scope};
 use quorate_primitives::blocking;
 use serde::Serialize;
@@ -110,7 +110,7 @@ fn decode_cursor(text: &str) -> Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

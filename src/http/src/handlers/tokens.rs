@@ -6,10 +6,10 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
+use quorate_api::error::Error;
+use quorate_api::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
+use quorate_api::types::TokenView;
 use quorate_auth::User;
-use quorate_common::api_types::TokenView;
-use quorate_common::error::Error;
-use quorate_common::error::ErrorKind::{Conflict, InvalidValue, OperationRunning, UnknownToken};
 use quorate_node::TokenRequest;
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::Caller;
-use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_node::{Fence, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Branch, Command, Condition, Get, Reply};

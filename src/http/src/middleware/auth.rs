@@ -11,10 +11,10 @@ use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::acl_log::Denial;
 use quorate_auth::{Caller, DEFAULT_USER, Denied, GuardedProtocol, Now, Right};
 use quorate_cluster::ClusterNode;
-use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_runtime::clock;
 use quorate_transport::admission::Ticket;
 

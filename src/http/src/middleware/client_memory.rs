@@ -10,8 +10,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
-use quorate_common::client_memory::{ClientAccount, MemoryCharge};
-use quorate_common::limits::CLIENT_MEMORY_UNIT_BYTES;
+use quorate_runtime::client_memory::{ClientAccount, MemoryCharge};
+use quorate_runtime::limits::CLIENT_MEMORY_UNIT_BYTES;
 use quorate_transport::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

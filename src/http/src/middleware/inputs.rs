@@ -7,7 +7,7 @@
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method};
-use quorate_common::error::{ErrorKind, Result};
+use quorate_api::error::{ErrorKind, Result};
 use quorate_node::deadline::Deadline;
 
 use crate::limits::EMPTY_BODY_BYTES_MAX;

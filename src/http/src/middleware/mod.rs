@@ -17,10 +17,10 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
+use quorate_api::error::Error;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Error;
-use quorate_common::trace;
-use quorate_common::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
 use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
@@ -118,7 +118,7 @@ impl RequestId {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::limits::REQUEST_ID_BYTES_MAX;
+    use quorate_telemetry::limits::REQUEST_ID_BYTES_MAX;
 
     use super::*;
 

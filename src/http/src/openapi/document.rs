@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_node::VERSION;
 use serde_json::{Map, Value, json};
 

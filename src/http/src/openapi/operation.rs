@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
 use serde_json::{Map, Value, json};
 
 use super::document::Document;

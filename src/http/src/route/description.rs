@@ -2,7 +2,7 @@
 //! turns it into JSON, so release builds compile no schemas.
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
 #[cfg(test)]
 pub(crate) use utoipa::ToSchema;
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::functions::Libraries;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::functions::Libraries;
 use quorate_primitives::codec::{Decoder, put_value};
 use quorate_state::command::{Condition, Content};
 use quorate_state::map::ValuePart;

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use tokio::time::{Instant, timeout_at};
 
 use super::store::MetadataStore;

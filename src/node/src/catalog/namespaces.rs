@@ -8,10 +8,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::{NamespaceConfig, NamespaceView};
 use quorate_auth::{Selector, User};
-use quorate_common::api_types::{NamespaceConfig, NamespaceView};
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::{KeyspaceEventFlags, NamespaceSettings};
+use quorate_config::namespace::{KeyspaceEventFlags, NamespaceSettings};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_primitives::limits::NAMESPACE_CATALOG_BYTES_MAX;
@@ -351,7 +351,7 @@ fn view(metadata: &ClusterMetadata, id: NamespaceId, count: KeyCount) -> Namespa
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::namespace::EvictionPolicy;
+    use quorate_config::namespace::EvictionPolicy;
 
     use super::*;
     use crate::metadata::testing::bootstrap;

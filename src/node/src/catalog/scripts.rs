@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::collection::{Collection, CollectionCall, CollectionCommand};
 use quorate_state::command::{Command, Condition, Content, Expiry, Flush, OnCollection, Reply, Set, Txn};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, Group, GroupQuery, LeadershipProof, wire};
 use quorate_primitives::codec::{Decoder, put_value};
 use quorate_primitives::key::{Key, NamespaceId};

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::limits::TOKEN_SECRET_BYTES;
 use quorate_auth::{
     Authenticator, AuthenticatorOptions, DEFAULT_USER, RegistryError, RuleContext, RuleError, User,
     UserRegistry, acl_file, new_token, root_token,
 };
-use quorate_common::config::{Config, Secret};
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_config::{Config, Secret};
 use quorate_primitives::blocking;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_runtime::{clock, random};

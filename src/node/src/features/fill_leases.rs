@@ -13,8 +13,8 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::NodeId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{

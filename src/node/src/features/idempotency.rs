@@ -1,7 +1,7 @@
-//! Executes idempotent writes, which [`quorate_common::idempotency`] describes.
+//! Executes idempotent writes, which [`quorate_api::idempotency`] describes.
 
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::idempotency::IdempotencyKey;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_state::command::Command;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{Key, NamespaceId};

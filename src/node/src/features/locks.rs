@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::trace;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::mutant;
 use quorate_state::command::{
     AcquireLock, Branch, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };
 use quorate_state::map::ValuePart;
+use quorate_telemetry::trace;
 use tokio::time::{Instant, timeout_at};
 
 use crate::errors::nothing_written;

@@ -19,9 +19,9 @@
 pub(crate) mod transfer;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::MIRROR_STAMPS;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::MIRROR_STAMPS;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_primitives::key::{Key, NamespaceId};

@@ -1,6 +1,6 @@
 //! The backup schedule as the cluster metadata stores it: its settings, and the result of the last attempt.
 
-use quorate_common::api_types::{BackupState, BackupStatus};
+use quorate_api::types::{BackupState, BackupStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX};

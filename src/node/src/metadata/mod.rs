@@ -10,13 +10,13 @@ pub mod testing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_common::api_types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
-use quorate_common::config::online::Overrides;
-use quorate_common::error::Result;
-use quorate_common::health::GroupHealth;
-use quorate_common::namespace::{
+use quorate_api::error::Result;
+use quorate_api::health::GroupHealth;
+use quorate_api::types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
+use quorate_config::namespace::{
     EvictionPolicy, KeyspaceEventFlags, NamespaceCatalog, NamespaceSettings, ReplicationMode,
 };
+use quorate_config::online::Overrides;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_primitives::limits::GROUPS_MAX;
 use quorate_primitives::{GroupId, NodeId};
@@ -390,7 +390,7 @@ impl ClusterMetadata {
             return Err(JoinRejection::Removed(node));
         }
         match self.nodes.get(&node).map(|record| (record.store.as_deref(), store)) {
-            None if self.nodes.len() >= quorate_common::limits::NODES_MAX => Err(JoinRejection::Full),
+            None if self.nodes.len() >= quorate_config::limits::NODES_MAX => Err(JoinRejection::Full),
             Some((Some(known), Some(store))) if known != store => Err(JoinRejection::OtherDisk(node)),
             _ => Ok(()),
         }

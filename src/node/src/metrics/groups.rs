@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_common::api_types::{GroupView, ReplicaView};
-use quorate_common::metrics::Scrape;
+use quorate_api::types::{GroupView, ReplicaView};
 use quorate_group::{AppendTimes, Group};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::map::MapStats;
+use quorate_telemetry::metrics::Scrape;
 
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
     states(groups, scrape);

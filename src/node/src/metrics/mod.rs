@@ -10,9 +10,9 @@ mod requests;
 use std::collections::BTreeMap;
 
 pub(crate) use groups::LeaderChanges;
-use quorate_common::metrics::Scrape;
-use quorate_common::task_supervision;
 use quorate_primitives::NodeId;
+use quorate_runtime::task_supervision;
+use quorate_telemetry::metrics::Scrape;
 use quorate_transport::peer::{Lane, PeerState, Transport};
 use quorate_wal::WalHistograms;
 pub(crate) use requests::OperationMetrics;

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use quorate_common::metrics::Scrape;
+use quorate_telemetry::metrics::Scrape;
 use rustix::param::clock_ticks_per_second;
 use rustix::process::{Resource, getrlimit};
 

@@ -9,15 +9,15 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_common::api_types::PeriodView;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
-use quorate_common::metrics::{Family, REQUEST_BUCKETS_US, RequestHistogram, Scrape};
-use quorate_common::per_thread::PerThread;
-use quorate_common::trace;
-use quorate_common::trace::{AccessKind, Protocol};
+use quorate_api::error::Result;
+use quorate_api::types::PeriodView;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::outcome::Outcome;
 use quorate_state::command::{Command, Reply};
+use quorate_telemetry::metrics::{Family, REQUEST_BUCKETS_US, RequestHistogram, Scrape};
+use quorate_telemetry::per_thread::PerThread;
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::{AccessKind, Protocol};
 
 use crate::{Read, ReadOk, WriteOk};
 
@@ -201,7 +201,7 @@ impl ProtocolTable {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::{Error, ErrorKind};
+    use quorate_api::error::{Error, ErrorKind};
     use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
     use quorate_state::command::{Condition, Delete, Rejection};
 

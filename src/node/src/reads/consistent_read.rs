@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;

@@ -4,7 +4,7 @@
 //! The leader keeps its clone until the fetch is released, so that a later fetch needs only the changes.
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::{GroupQuery, LeadershipProof, wire};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{Decoder, put_option};

@@ -4,14 +4,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, Result};
-use quorate_common::trace;
-use quorate_common::trace::TARGET;
+use quorate_api::error::{Error, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{Group, GroupQuery, LeadershipProof, ReadEpochs, ReadIndexError};
 use quorate_primitives::limits::HEAVY_STRING_BYTES;
 use quorate_primitives::{GroupId, NodeId, blocking, mutant};
 use quorate_state::map::ValuePart;
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::TARGET;
 use quorate_transport::peer::CallError;
 use tokio::time::{Instant, timeout};
 use tracing::Instrument as _;

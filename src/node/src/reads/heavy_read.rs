@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput, wire};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_primitives::GroupId;
 use quorate_primitives::codec::DecodeError;

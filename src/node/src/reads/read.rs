@@ -7,15 +7,15 @@ use std::mem::replace;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_common::client_memory::{are_evictions_pending, current_client_buffer, wait_for_evictions};
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::trace;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{GroupQuery, QueryOutput};
 use quorate_primitives::{GroupId, blocking};
+use quorate_runtime::client_memory::{are_evictions_pending, current_client_buffer, wait_for_evictions};
 use quorate_state::command::Content;
 use quorate_state::map::{DeferredRead, Entry, Lookup, client_namespace};
+use quorate_telemetry::trace;
 use tokio::time::Instant;
 
 use super::Reader;

@@ -7,7 +7,7 @@
 
 use std::iter::repeat_with;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use tokio::time::Instant;
 

@@ -1,5 +1,5 @@
 //! Linearizable and lease reads in groups that another node leads. The reads that wait for one peer form a
-//! [batch](quorate_common::batching), and share one request for all their groups.
+//! [batch](quorate_runtime::batching), and share one request for all their groups.
 //!
 //! The leader confirms each group once, and returns its read index. A follower applies that and reads its own
 //! replica. A node without a replica attaches its queries, which the leader executes at that index. A read
@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_common::batching::{Batches, Execution};
-use quorate_common::client_memory::wait_for_evictions;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::trace;
-use quorate_common::trace::TARGET;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::READ_RESPONSE_BYTES_MAX;
 use quorate_group::{Group, GroupQuery, QueryOutput, QueryResult, ReadIndex, ReadIndexRequest, wire};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
 use quorate_primitives::limits::{GROUPS_MAX, HEAVY_READ_BYTES};
 use quorate_primitives::{GroupId, NodeId, mutant, task};
+use quorate_runtime::batching::{Batches, Execution};
+use quorate_runtime::client_memory::wait_for_evictions;
 use quorate_state::map::Lookup;
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::TARGET;
 use tokio::time::{Instant, timeout_at};
 
 use super::Reader;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::wire;
 use quorate_primitives::NodeId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};

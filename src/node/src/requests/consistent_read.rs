@@ -1,7 +1,7 @@
 //! Reads keys of several groups as of one time: by validating the reads, or else in a transaction.
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::limits::REPLY_BYTES_MAX;
 use quorate_primitives::mutant;
 use quorate_state::command::{Command, Get, Reply, Txn};

@@ -3,7 +3,7 @@
 //! Both are atomic and linearizable within a group, but each group applies its share independently.
 
 use futures_util::future::join_all;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;

@@ -1,7 +1,7 @@
 //! Sends the namespaces of the cluster metadata to data groups.
 
 use futures_util::future::join_all;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_state::command::{Command, SetNamespaces};

@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quorate_common::batching::{BatchFault, retry_size};
-use quorate_common::client_memory::current_client_buffer;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
+use quorate_api::batch_fault::{BatchFault, retry_size};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::limits::{BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant};
+use quorate_runtime::client_memory::current_client_buffer;
 use quorate_state::command::{Access, Command, Growth, Reply, Txn};
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Sends the commands of a pipeline that fit into one log entry to their group.
 
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::ReplicationMode;
 use quorate_group::{Batch, UsedNamespaces};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::{CallError, Health, Lane, Service};

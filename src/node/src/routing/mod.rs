@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::trace;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Group;
 use quorate_primitives::key::Key;
 use quorate_primitives::slot::Slot;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_telemetry::trace;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 

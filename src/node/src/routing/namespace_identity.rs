@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{NUMBERED_NAMESPACES, NamespaceId};
 use tokio::time::{Instant, sleep};

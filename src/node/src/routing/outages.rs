@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_group::{Batch, Group, GroupQuery};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;

@@ -5,11 +5,11 @@ mod read;
 mod tests;
 
 use bytes::Bytes;
-use quorate_common::error::Error;
-use quorate_common::trace::RequestTrace;
+use quorate_api::error::Error;
 use quorate_group::{Batch, UsedNamespaces, wire};
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_value};
 use quorate_primitives::{GroupId, NodeId};
+use quorate_telemetry::trace::RequestTrace;
 use quorate_transport::peer::Service;
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,7 @@
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::trace::RequestTrace;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, QueryOutput, QueryResult};
 use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_value, put_varint};
@@ -12,6 +11,7 @@ use quorate_primitives::key::Key;
 use quorate_state::map::{
     KeyPage, SlotSpan, entry, lookup, part, put_entry, put_lookup, put_part, slot_spans,
 };
+use quorate_telemetry::trace::RequestTrace;
 use serde::{Deserialize, Serialize};
 
 /// A key to read, or a reference to one.

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind};
-use quorate_common::trace::{Protocol, RequestTrace};
+use quorate_api::error::{Error, ErrorKind};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{
     Batch, ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, QueryResult,
     WatchedKeys,
@@ -23,6 +22,7 @@ use quorate_state::map::{
     ChangeKind, ChangeRecord, Entry, IndexRange, KeyPage, Lookup, Position, RemovalCause, Revision,
     ScanRequest, SlotSet, SlotSpan, Usage, ValuePart,
 };
+use quorate_telemetry::trace::{Protocol, RequestTrace};
 
 fn bytes() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..40).prop_map(Bytes::from)

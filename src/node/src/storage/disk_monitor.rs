@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quorate_common::config::Config;
-use quorate_common::config::resource_plan::DiskPlan;
-use quorate_common::config::units::format_bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::Config;
+use quorate_config::resource_plan::DiskPlan;
+use quorate_config::units::format_bytes;
 use quorate_group::Group;
 use quorate_primitives::{GroupId, NodeId, blocking};
 use quorate_wal::SpaceLimits;

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{fs, io};
 
-use quorate_common::config::resource_plan::DiskPlan;
+use quorate_config::resource_plan::DiskPlan;
 use quorate_snapshots::disk_bytes_for;
 
 /// The type of a tmpfs, from `linux/magic.h`.

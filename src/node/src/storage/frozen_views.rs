@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::Config;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, blocking};
 use quorate_runtime::random;

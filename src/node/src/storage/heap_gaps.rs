@@ -6,8 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_common::config::online::Capacity;
-use quorate_common::config::units::format_bytes;
+use quorate_config::online::Capacity;
+use quorate_config::units::format_bytes;
 
 use crate::Storage;
 use crate::limits::GAP_STEP_BYTES;

@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use quorate_common::config::node_defaults::StoredNode;
+use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
 use quorate_primitives::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};

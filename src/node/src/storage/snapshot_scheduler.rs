@@ -34,12 +34,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_common::metrics::Scrape;
 use quorate_group::limits::{PACE_INTERVAL, SNAPSHOT_REQUEST_INTERVAL, whole_state_timeout};
 use quorate_group::{ChangeError, Group};
 use quorate_primitives::{GroupId, blocking};
 use quorate_runtime::clock::wall_ms;
 use quorate_snapshots::disk_bytes_for;
+use quorate_telemetry::metrics::Scrape;
 use tokio::time::{Instant, sleep};
 
 use super::disk_monitor::Shortage;

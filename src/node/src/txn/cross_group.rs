@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_primitives::key::Key;
 use quorate_state::command::{

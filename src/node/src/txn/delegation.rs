@@ -5,7 +5,7 @@
 //! replies or fences the commit.
 
 use bytes::Bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_primitives::GroupId;
 use quorate_state::command::{ProposalTag, Replies, Reply};
 use tokio::time::Instant;

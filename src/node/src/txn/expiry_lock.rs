@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_group::wire;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
 use quorate_primitives::outcome::Outcome;

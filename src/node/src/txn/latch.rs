@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_group::{Group, LatchId, LatchTicket, wire};
 use quorate_primitives::codec::put_value;
 use quorate_primitives::key::Key;

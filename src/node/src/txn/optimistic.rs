@@ -5,7 +5,7 @@
 //! the keys are unchanged. After a conflict, the next attempt first latches the keys, so that other writers
 //! cannot starve it.
 
-use quorate_common::error::{Error, Result};
+use quorate_api::error::{Error, Result};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::DryRun;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant, task};

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use quorate_common::batching::{BatchFault, retry_size};
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::batch_fault::{BatchFault, retry_size};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::{GroupId, task};
 use quorate_runtime::random;
 use quorate_state::command::{Rejection, Replies, Reply, TxnId};

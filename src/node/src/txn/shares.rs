@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::Error;
+use quorate_api::error::Error;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{

@@ -2,7 +2,7 @@
 //!
 //! The values stay staged after a conflict, and the next attempt sends only what has changed.
 
-use quorate_common::error::Result;
+use quorate_api::error::Result;
 use quorate_primitives::blocking;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::Key;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_common::error::Error;
+use quorate_api::error::Error;
 use quorate_primitives::outcome::Outcome;
 use quorate_primitives::{GroupId, mutant};
 use quorate_state::command::Replies;
@@ -57,7 +57,7 @@ impl Votes {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
 
     use super::*;
 

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_common::config::online::Capacity;
-use quorate_common::config::resource_plan::log_cache_bytes;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::rate_limit::RateLimiter;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::online::Capacity;
+use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
+use quorate_runtime::rate_limit::RateLimiter;
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
 

@@ -3,8 +3,8 @@
 //! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so
 //! it is atomic and exactly-once like any other write.
 
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::ReplicationMode;
 use quorate_group::{Batch, Group};
 use quorate_primitives::GroupId;
 use quorate_primitives::chunk_size::chunk_bytes;

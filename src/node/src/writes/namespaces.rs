@@ -1,8 +1,8 @@
 //! Sends a write with this node's view of its namespaces, and again if its group has another view
 //! (`docs/design/metadata.md`).
 
-use quorate_common::error::Result;
-use quorate_common::namespace::ReplicationMode;
+use quorate_api::error::Result;
+use quorate_config::namespace::ReplicationMode;
 use quorate_group::Batch;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::NamespaceId;

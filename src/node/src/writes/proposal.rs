@@ -8,10 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 
 use parking_lot::Mutex;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::namespace::ReplicationMode;
-use quorate_common::trace;
-use quorate_common::trace::TARGET;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::ReplicationMode;
 use quorate_group::{Batch, Contended, ProposeError};
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::outcome::Outcome;
@@ -20,6 +18,8 @@ use quorate_runtime::random;
 use quorate_state::command::{
     Command, ProposalId, ProposalTag, Recover, Rejection, Replies, Reply, Sender, replies,
 };
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::TARGET;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use quorate_transport::peer::CallError;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::Batch;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{STAGED_IMPORTS_MAX, STAGED_VALUES_MAX};

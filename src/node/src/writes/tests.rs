@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_group::ProposeError;
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::outcome::Outcome;

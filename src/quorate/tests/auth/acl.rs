@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use quorate_auth::limits::AUTH_FAILURES_MAX;
-use quorate_common::config::Secret;
+use quorate_config::Secret;
 
 use super::is_refused;
 use crate::support::{AuthCluster, Cluster, Redis, eventually};
@@ -248,8 +248,7 @@ async fn lockout_can_be_turned_off() {
 #[tokio::test(flavor = "multi_thread")]
 async fn saved_file_with_a_named_namespace_starts_a_node() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let with_file =
-        |config: &mut quorate_common::config::Config| config.acl_file = Some(file.path().to_owned());
+    let with_file = |config: &mut quorate_config::Config| config.acl_file = Some(file.path().to_owned());
     let cluster = Cluster::single_with(with_file).await;
     cluster.client(0).send("PATCH", "/v1/namespaces/sessions", &[], "{}".to_owned()).await.json(200);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;

@@ -1,6 +1,6 @@
 //! Protection against CSRF and DNS rebinding.
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 use crate::support::{AuthCluster, Cluster};
 

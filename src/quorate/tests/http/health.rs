@@ -1,7 +1,7 @@
 //! Health checks, metrics, and a node that has not joined a cluster yet.
 
 use quorate_cluster::Starting;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use serde_json::json;
 
 use crate::support::{Client, Cluster, Server, eventually, fresh_config};

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_api::types::OperationState;
 use quorate_cluster::ClusterNode;
-use quorate_common::api_types::OperationState;
 use quorate_primitives::key::Key;
 use quorate_state::collection::Collection;
 use quorate_state::command::Content;

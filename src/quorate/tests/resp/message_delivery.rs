@@ -1,7 +1,7 @@
 //! While both nodes run, a subscriber receives every message in order or is disconnected.
 
 use quorate_checker::pubsub::{Published, Subscription, check};
-use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_config::resource_plan::MemoryPlan;
 use rustix::process::Signal;
 
 use crate::support::{AuthCluster, GROUP_COUNTS, Redis, ThreeNodes};

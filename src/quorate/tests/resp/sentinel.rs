@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use tokio::time::{Instant, timeout};
 
 use crate::support::{AuthCluster, Cluster, Redis, Server, eventually};

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use quorate_api::types::OperationState;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_cluster::{ClusterNode, GroupChange};
-use quorate_common::api_types::OperationState;
 use quorate_group::{Batch, Group};
 use quorate_primitives::key::Key;
 use quorate_state::backup::{BackupFrame, BackupReader, BackupRecord, PageReader};

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use quorate_cluster::Starting;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_redis_server::{ListenerKind, Resp};
 use tokio::net::TcpListener;
 

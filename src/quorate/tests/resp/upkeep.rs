@@ -1,6 +1,6 @@
 //! The commands with which operators look after a server: saves, latency, memory, and `WAIT`.
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 use crate::support::{Cluster, Redis, eventually, request};
 

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 

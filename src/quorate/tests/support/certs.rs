@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_runtime::clock::wall_ms;
 use quorate_transport::tls::Dialer;
 use quorate_transport::tls::ca::{CertificateAuthority, CertificatePurpose, Validity};

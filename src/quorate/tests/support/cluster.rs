@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use futures_util::FutureExt as _;
 use quorate_cluster::{ClusterNode, Starting};
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_redis_server::{ListenerKind, Resp};
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_transport::tls::{ClientListener, Security};

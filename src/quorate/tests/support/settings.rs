@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 /// The numbers of groups with which each test of three processes runs.
 pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];

@@ -33,11 +33,7 @@ async fn three_nodes_form_a_cluster_over_mutual_tls() {
 }
 
 /// Asserts that a joining node's handshakes fail for `reason` and that it never joins.
-async fn assert_join_rejected(
-    certs: &Certs,
-    joins_as: impl Fn(&mut quorate_common::config::Config),
-    reason: &str,
-) {
+async fn assert_join_rejected(certs: &Certs, joins_as: impl Fn(&mut quorate_config::Config), reason: &str) {
     let cluster = Cluster::single_with(|config| certs.configure(config, "node")).await;
     let first = &cluster.servers[0];
     let mut config = fresh_config(2);
@@ -58,7 +54,7 @@ async fn node_from_another_ca_is_rejected() {
     let certs = Certs::new();
     let other = Certs::new();
     // The joining node trusts the cluster's CA, so that the rejection comes from the cluster.
-    let joins = |config: &mut quorate_common::config::Config| {
+    let joins = |config: &mut quorate_config::Config| {
         other.configure(config, "node");
         config.tls_ca = Some(certs.file("ca.pem"));
     };

@@ -7,7 +7,7 @@
 //! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port translates the errors of an
 //! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/design/client-failover.md`.
 
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::outcome::Outcome;
 
 use crate::protocol::Value;

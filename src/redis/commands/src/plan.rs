@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-pub use quorate_common::Few;
+pub use quorate_primitives::Few;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{AcquireLock, Command, Reply};
 use quorate_state::map::{Entry, ValuePart};

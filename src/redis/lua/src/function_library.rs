@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use mlua::{Lua, LuaString, Table};
-use quorate_common::functions::FunctionInfo;
+use quorate_api::functions::FunctionInfo;
 
 use super::script::FLAGS;
 use super::vm::{ScriptFailure, check_deadline};

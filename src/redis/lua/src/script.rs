@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::functions::FunctionInfo;
+use quorate_api::functions::FunctionInfo;
 use sha1::{Digest, Sha1};
 
 use crate::limits::SCRIPT_BYTES_MAX;

@@ -4,7 +4,7 @@
 //! A script that exceeds its time, memory or stack limit always ends with an error. It can reach the cluster
 //! only through `redis.call`, and leaves no state behind for the next script.
 
-use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_config::resource_plan::MemoryPlan;
 use std::any::Any;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, VmState};
-use quorate_common::functions::{FunctionInfo, Library};
+use quorate_api::functions::{FunctionInfo, Library};
 use quorate_state::reply_budget::{ReplyBudget, ReplyTooLarge};
 use tokio::time::Instant;
 

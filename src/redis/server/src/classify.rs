@@ -8,9 +8,9 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Property, Spec};
-use quorate_common::client_memory::MemoryCharge;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::IMPORT_EXPANSION_MAX;
+use quorate_runtime::client_memory::MemoryCharge;
 use quorate_state::command::Command;
 use quorate_state::rdb::RdbValue;
 

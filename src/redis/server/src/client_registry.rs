@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_auth::{Caller, DEFAULT_USER};
 use quorate_commands::protocol::Value;
-use quorate_common::client_memory::{ClientAccount, ClientMemory};
+use quorate_runtime::client_memory::{ClientAccount, ClientMemory};
 use quorate_runtime::clock::boot_ms;
 use tokio::sync::{Notify, watch};
 

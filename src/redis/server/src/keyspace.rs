@@ -4,14 +4,14 @@
 //! On the standalone port they cover the whole cluster. On the cluster port they cover the groups that this
 //! node leads, because Redis Cluster clients query every node.
 
+use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{AccessStatistic, Context, KeyspaceOp, ScanPlan};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::planners::keyspace::{matching, random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
-use quorate_common::config::Consistency;
-use quorate_common::error::Result;
+use quorate_config::Consistency;
 use quorate_node::{MemoryUsage, Read, ReadOk, Scan, Scope};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::SCAN_KEYS_MAX;

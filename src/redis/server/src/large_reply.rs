@@ -4,14 +4,14 @@
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
+use quorate_api::error::{Error, Result};
 use quorate_commands::planners::collections::to_value;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::PieceEncoder;
-use quorate_common::client_memory::MemoryCharge;
-use quorate_common::error::{Error, Result};
 use quorate_node::{RangeReader, ReadOk};
 use quorate_primitives::blocking;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
+use quorate_runtime::client_memory::MemoryCharge;
 use quorate_state::collection::CollectionReply;
 use quorate_state::command::Content;
 use quorate_state::map::Entry;

@@ -57,7 +57,7 @@ use metrics::RespMetrics;
 use metrics::latency_spikes::LatencySpikes;
 use pubsub::Broker;
 use quorate_cluster::{ClusterNode, Starting};
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::storage::DumpFuture;
 use quorate_runtime::random;
 use quorate_transport::admission::ConnectionAdmission;

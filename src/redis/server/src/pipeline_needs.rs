@@ -10,7 +10,7 @@ use quorate_commands::plan::{Context, KeyspaceOp, Plan, WaitPlan};
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::config::Consistency;
+use quorate_config::Consistency;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;

@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
-use quorate_common::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use quorate_node::{KeyEventBatch, KeyEventPosition, KeyNotification};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
+use quorate_runtime::client_memory::{ClientAccount, ClientMemory, MemoryCharge};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_api::error::Result;
 use quorate_cluster::{ClusterNode, ServedSlots, Topology};
 use quorate_commands::errors;
 use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::error::Result;
 use quorate_primitives::slot::{Slot, slot_of};
 use tokio::time::Instant;
 
@@ -87,7 +87,7 @@ pub(crate) fn range_of(topology: &Topology, slot: Slot) -> Option<&ServedSlots> 
 mod tests {
     use std::collections::BTreeMap;
 
-    use quorate_common::api_types::NodeSpec;
+    use quorate_api::types::NodeSpec;
 
     use super::*;
 

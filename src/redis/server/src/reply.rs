@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
+use quorate_api::error::{Error, Result};
 use quorate_commands::errors;
 use quorate_commands::plan::{Applied, Context, ReadReplyBuilder, ReadResult, WriteReplyBuilder};
 use quorate_commands::planners::unsupported;
 use quorate_commands::protocol::Value;
-use quorate_common::Few;
-use quorate_common::error::{Error, Result};
 use quorate_node::{ReadOk, WriteOk};
+use quorate_primitives::Few;
 use quorate_primitives::outcome::Outcome;
 
 const QUOTED_BYTES_MAX: usize = 128;
@@ -86,7 +86,7 @@ fn truncate_lossy(bytes: &[u8], bytes_max: usize) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::error::ErrorKind;
+    use quorate_api::error::ErrorKind;
     use quorate_state::command::Reply;
 
     use super::*;

@@ -14,13 +14,13 @@ use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::parse::Frame;
 use quorate_commands::protocol::{Value, encode};
-use quorate_common::client_memory::MemoryCharge;
-use quorate_common::config::{Config, Consistency};
-use quorate_common::trace::SlowRequest;
+use quorate_config::{Config, Consistency};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, Key, NamespaceId};
+use quorate_runtime::client_memory::MemoryCharge;
 use quorate_runtime::{clock, random};
 use quorate_state::command::Condition;
+use quorate_telemetry::trace::SlowRequest;
 use quorate_transport::admission::Ticket;
 
 use crate::acl::rules::may_subscribe;

@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_api::error::Error;
 use quorate_auth::Denied;
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
@@ -18,13 +19,12 @@ use quorate_commands::plan::{Applied, Context, Plan, ReadReplyBuilder, ReadResul
 use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::Few;
-use quorate_common::client_memory::MemoryCharge;
-use quorate_common::config::Consistency;
-use quorate_common::error::Error;
-use quorate_common::task_supervision::YieldBudget;
+use quorate_config::Consistency;
 use quorate_node::{Read, ReadOk, WriteOk};
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
+use quorate_runtime::client_memory::MemoryCharge;
+use quorate_runtime::task_supervision::YieldBudget;
 use quorate_runtime::{clock, random};
 use quorate_state::command::{Command, Condition, Get, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;

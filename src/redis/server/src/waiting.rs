@@ -1,10 +1,10 @@
 //! Executes the commands that may wait for a lock or a fill lease, through the same node API as HTTP.
 
+use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::planners::cache::fill_reply;
 use quorate_commands::protocol::Value;
-use quorate_common::error::Result;
 use quorate_node::{FillLease, FillOptions, LockAcquisition, LockResult, ReadOk};
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use quorate_common::api_types::{ContentTypeError, content_of};
+use quorate_api::types::{ContentTypeError, content_of};
 use quorate_http::json_value;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::collection::{Collection, Dict, PagedList, SortedSet};

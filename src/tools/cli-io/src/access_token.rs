@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hyper::header::HeaderValue;
 use quorate_auth::limits::TOKEN_BYTES_MAX;
-use quorate_common::config::Secret;
+use quorate_config::Secret;
 
 use crate::error::Failure;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate_client::{ENDPOINT_DEFAULT, parse_endpoint};
-use quorate_common::config::{ConfigError, units};
+use quorate_config::{ConfigError, units};
 use tokio::time::Instant;
 
 use crate::access_token;

@@ -1,6 +1,6 @@
 //! Formatting of text tables and human-readable numbers.
 
-pub use quorate_common::config::units::{format_bytes, format_usage};
+pub use quorate_config::units::{format_bytes, format_usage};
 
 const GAP: usize = 2;
 

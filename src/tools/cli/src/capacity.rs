@@ -11,8 +11,8 @@
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Format, Output};
 use quorate_cli_io::text_format::format_bytes;
-use quorate_common::config::resource_plan::{DiskPlan, MemoryPlan};
-use quorate_common::config::units;
+use quorate_config::resource_plan::{DiskPlan, MemoryPlan};
+use quorate_config::units;
 use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.

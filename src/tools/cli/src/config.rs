@@ -14,11 +14,11 @@ use quorate_cli_io::output::{Format, Output, warn};
 use quorate_cli_io::text_format::Table;
 use quorate_commands::command_info;
 use quorate_commands::planners::unsupported::is_newer_command;
-use quorate_common::config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
-use quorate_common::config::node_defaults;
-use quorate_common::config::settings::{SETTINGS, Setting, Settings};
-use quorate_common::config::units::{duration, format_size};
-use quorate_common::config::validation::problems;
+use quorate_config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
+use quorate_config::node_defaults;
+use quorate_config::settings::{SETTINGS, Setting, Settings};
+use quorate_config::units::{duration, format_size};
+use quorate_config::validation::problems;
 use quorate_transport::tls::Security;
 use serde_json::json;
 
@@ -267,7 +267,7 @@ fn flag(setting: &'static Setting) -> Arg {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::config::settings::SETTINGS;
+    use quorate_config::settings::SETTINGS;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! `quorate events`: lists the recent events of the cluster.
 
+use quorate_api::types::Event;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::text_format::Table;
-use quorate_common::api_types::Event;
 use quorate_runtime::clock::wall_ms;
 use serde_json::json;
 

@@ -1,13 +1,13 @@
 //! `quorate group` and `quorate slots`: manage the cluster's Raft groups and the slots that they own.
 
 use hyper::Method;
+use quorate_api::types::GroupView;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
 use quorate_cli_io::output::{confirm, confirm_unless, needs_confirmation};
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, ids};
 use quorate_cluster::limits::GROUPS_ADDED_MAX;
-use quorate_common::api_types::GroupView;
 use quorate_primitives::{GroupId, NodeId};
 use serde_json::json;
 
@@ -247,7 +247,7 @@ fn details(group: &GroupView) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::{GroupSummary, ReplicaView};
+    use quorate_api::types::{GroupSummary, ReplicaView};
 
     use super::*;
 

@@ -1,9 +1,9 @@
 //! Fits a node's settings to its memory and its volume, and reports the resulting plan.
 
-use quorate_common::config::load::{Origin, RawSetting};
-use quorate_common::config::resource_plan::{DiskPlan, HostLimits, Lowered, MemoryPlan};
-use quorate_common::config::units::{format_bytes, format_size};
-use quorate_common::config::{Config, ConfigError};
+use quorate_config::load::{Origin, RawSetting};
+use quorate_config::resource_plan::{DiskPlan, HostLimits, Lowered, MemoryPlan};
+use quorate_config::units::{format_bytes, format_size};
+use quorate_config::{Config, ConfigError};
 use tracing::info;
 
 use crate::cgroup;

@@ -1,11 +1,11 @@
 //! `quorate hotkeys` and `quorate bigkeys`: reports on the keys of the whole cluster.
 
+use quorate_api::types::{KeyReport, ReportedKey};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional};
-use quorate_common::api_types::{KeyReport, ReportedKey};
 use quorate_http::limits::REPORTED_KEYS_DEFAULT;
 
 #[derive(Debug, clap::Args)]

@@ -11,7 +11,7 @@ use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, KeyName, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{Format, print_if_terminal};
-use quorate_common::config::units;
+use quorate_config::units;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};

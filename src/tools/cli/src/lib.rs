@@ -59,7 +59,7 @@ use quorate_cli_io::command_context::{ApiSession, GlobalArgs};
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output;
 use quorate_cli_io::output::{Format, Output};
-use quorate_common::config::load::client_variable_warning;
+use quorate_config::load::client_variable_warning;
 
 use crate::config::ConfigCommand;
 

@@ -1,11 +1,11 @@
 //! `quorate log`: shows and changes the filter of a node's log.
 
 use hyper::Method;
+use quorate_api::types::NodeView;
 use quorate_cli_io::api_client::{ApiClient, CliRequest};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_client::parse_endpoint;
-use quorate_common::api_types::NodeView;
 use quorate_primitives::NodeId;
 use serde_json::{Value, json};
 

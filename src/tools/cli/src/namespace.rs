@@ -2,16 +2,16 @@
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_api::types::{NamespaceConfig, NamespaceView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
 use quorate_cli_io::output::confirm_unless;
 use quorate_cli_io::text_format::{Table, format_bytes};
-use quorate_common::api_types::{NamespaceConfig, NamespaceView};
-use quorate_common::config::{ConfigError, units};
-use quorate_common::namespace::{
+use quorate_config::namespace::{
     EvictionPolicy, KeyspaceEventFlags, MEMORY_QUOTA_MIN, NamespaceSettings, ReplicationMode,
 };
+use quorate_config::{ConfigError, units};
 use quorate_primitives::key::NUMBERED_NAMESPACES;
 use quorate_primitives::redact::redact_url;
 use serde_json::{Value, json};

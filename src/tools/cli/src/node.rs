@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_api::health::named;
+use quorate_api::types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
@@ -10,8 +12,6 @@ use quorate_cli_io::output::{confirm, needs_confirmation};
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::plural;
 use quorate_cluster::limits::META_VOTERS_TARGET;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeSpec, NodeState, NodeView};
-use quorate_common::health::named;
 use quorate_primitives::NodeId;
 use quorate_primitives::outcome::Outcome;
 use serde_json::json;

@@ -1,13 +1,13 @@
 //! `quorate config show`, `set` and `unset`: the settings of a running cluster.
 
 use hyper::Method;
+use quorate_api::health::named;
+use quorate_api::types::{SettingView, SettingsView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::warn;
 use quorate_cli_io::text_format::{Table, ids};
-use quorate_common::api_types::{SettingView, SettingsView};
-use quorate_common::health::named;
 use serde_json::json;
 
 const CONFIG: &str = "/v1/cluster/config";

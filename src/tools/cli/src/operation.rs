@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_api::types::{ClusterView, Operation, OperationState};
 use quorate_cli_io::api_client::{CliRequest, CliResponse};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional};
-use quorate_common::api_types::{ClusterView, Operation, OperationState};
 use quorate_primitives::outcome::Outcome;
 use quorate_runtime::clock::wall_ms;
 use serde_json::json;

@@ -4,8 +4,8 @@ use std::io;
 use std::thread::available_parallelism;
 
 use quorate_cli_io::error::Failure;
-use quorate_common::config::Config;
-use quorate_common::config::resource_plan::MemoryPlan;
+use quorate_config::Config;
+use quorate_config::resource_plan::MemoryPlan;
 use rustix::process::{
     Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };

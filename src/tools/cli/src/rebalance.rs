@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
+use quorate_api::health::named;
+use quorate_api::types::{ClusterView, GroupSummary, MoveView, RebalanceView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm_unless, warn};
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, format_optional, ids, plural};
-use quorate_common::api_types::{ClusterView, GroupSummary, MoveView, RebalanceView};
-use quorate_common::health::named;
 use serde_json::json;
 use tokio::time::sleep;
 

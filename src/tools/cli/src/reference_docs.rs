@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Command};
 use quorate_cli_io::error::Exit;
-use quorate_common::config::settings::SETTINGS;
+use quorate_config::settings::SETTINGS;
 
 use crate::{examples, help, redis_config};
 

@@ -5,9 +5,9 @@ use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
 use quorate_cli_io::text_format::Table;
-use quorate_common::trace::SlowLogEntry;
 use quorate_primitives::NodeId;
 use quorate_runtime::clock::wall_ms;
+use quorate_telemetry::trace::SlowLogEntry;
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_api::types::TokenView;
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
 use quorate_cli_io::output::{confirm, needs_confirmation, print_if_terminal};
 use quorate_cli_io::text_format::Table;
-use quorate_common::api_types::TokenView;
-use quorate_common::config::units;
+use quorate_config::units;
 use quorate_runtime::clock;
 
 const TOKENS: &str = "/v1/tokens";

@@ -9,7 +9,7 @@ use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_common::task_supervision::poll_only_when_woken;
+use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_common::task_supervision::{TaskMonitor, poll_only_when_woken};
 use quorate_primitives::NodeId;
 use quorate_runtime::random;
+use quorate_runtime::task_supervision::{TaskMonitor, poll_only_when_woken};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;

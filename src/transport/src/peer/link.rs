@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_common::task_supervision::poll_only_when_woken;
 use quorate_primitives::NodeId;
+use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 

@@ -54,8 +54,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::task_supervision::TaskMonitor;
 use quorate_primitives::NodeId;
+use quorate_runtime::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

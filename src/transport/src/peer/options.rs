@@ -37,11 +37,11 @@ pub(super) const BACKOFF_MAX: Duration = Duration::from_millis(500);
 pub(super) const REDIAL_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of inbound peer connections: three lanes from each node, plus headroom for connections that
 /// are being replaced.
-pub(super) const INBOUND_CONNECTIONS_MAX: usize = 6 * quorate_common::limits::NODES_MAX;
+pub(super) const INBOUND_CONNECTIONS_MAX: usize = 6 * quorate_config::limits::NODES_MAX;
 /// The most connections to the peer port that have not sent their hello. A further one displaces the oldest.
 pub(super) const PEER_HANDSHAKES_MAX: usize = 64;
 /// Maximum number of connections that a node relays for its peers.
-pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_common::limits::NODES_MAX;
+pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_config::limits::NODES_MAX;
 /// How long a relay keeps a connection on which one direction makes no progress. The ends give up much
 /// earlier, but their FIN may not arrive.
 pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_common::metrics::{Histogram, delay_histogram};
 use quorate_primitives::NodeId;
+use quorate_telemetry::metrics::{Histogram, delay_histogram};
 
 use super::Lane;
 

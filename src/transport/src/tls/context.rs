@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 use super::identity::Audience;
 use super::metrics::TlsMetrics;

@@ -82,7 +82,7 @@ impl Identity {
 mod tests {
     use std::sync::Arc;
 
-    use quorate_common::config::TlsFiles;
+    use quorate_config::TlsFiles;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
     use tokio::time::Instant;

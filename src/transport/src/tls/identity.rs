@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
-use quorate_common::config::TlsFiles;
+use quorate_config::TlsFiles;
 use quorate_runtime::clock::wall_ms;
 use rustls::ServerConfig;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_common::metrics::Scrape;
+use quorate_telemetry::metrics::Scrape;
 use rustls::{AlertDescription, CertificateError, Error};
 
 use super::identity::Audience;

@@ -240,7 +240,7 @@ impl AsyncWrite for Stream {
 mod tests {
     use std::future::poll_fn;
 
-    use quorate_common::config::Config;
+    use quorate_config::Config;
     use tokio::io::AsyncReadExt;
     use tokio::net::TcpListener;
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_api::error::Result;
 use quorate_checker::history::{Consistency, Input};
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Result;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Incr, Txn};
 use tokio::time::Instant;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Result;
 use quorate_state::command::Txn;
 use tokio::sync::oneshot;
 use tokio::time::Instant;

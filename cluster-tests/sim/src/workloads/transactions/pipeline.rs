@@ -1,9 +1,9 @@
 //! Executes a pipeline of list commands as the standalone port does, and classifies each result.
 
+use quorate_api::error::Result;
 use quorate_checker::history::{Consistency, Input, Outcome};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Result;
 use quorate_node::Order;
 use quorate_node::{Read, ReadOk, WriteOk};
 use quorate_state::command::{Command, Reply, Txn};

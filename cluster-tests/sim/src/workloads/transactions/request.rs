@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join;
+use quorate_api::error::{Error, Result};
 use quorate_checker::history::{Consistency, Input, Outcome, Output};
 use quorate_checker::transactions::MicroOp;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::{Error, Result};
 use quorate_node::{Delegation, Latches, ReadOk, WriteOk};
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use quorate_state::command::{Append, BitOp, BitOperator, Command, Condition, Content, Get, Reply, Txn};

@@ -1,6 +1,6 @@
 //! JSON schemas of Redis commands, watch events and settings.
 
-use quorate_common::namespace::{LoaderSettings, NamespaceSettings};
+use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
 use serde_json::{Value, json};
 use utoipa::PartialSchema;
 

@@ -2,7 +2,7 @@
 //! events.
 
 use proptest::prelude::*;
-use quorate_common::config::read_consistency::Consistency;
+use quorate_config::read_consistency::Consistency;
 use quorate_state::map::Revision;
 
 use super::*;

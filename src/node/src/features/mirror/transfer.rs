@@ -12,8 +12,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::{GroupQuery, wire};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};

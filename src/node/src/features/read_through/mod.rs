@@ -23,13 +23,13 @@ use circuit_breaker::Breaker;
 use futures_util::future::{BoxFuture, join_all};
 use origin::{Fetcher, OriginError, OriginResponse};
 use parking_lot::Mutex;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
-use quorate_common::metrics::Scrape;
-use quorate_common::namespace::LoaderSettings;
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::namespace::LoaderSettings;
+use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Condition, Content, Reply, Set, Tags};
 use quorate_state::map::{Entry, ValuePart};
+use quorate_telemetry::metrics::Scrape;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 

@@ -11,8 +11,8 @@ use broadcast::Broadcasts;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::Caller;
-use quorate_common::error::{Error, ErrorKind, Result};
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
 use quorate_primitives::{GroupId, NodeId};
@@ -89,7 +89,7 @@ pub trait RedisCommands: Send + Sync {
 
     /// Returns the error of the cluster that an error reply reports, or `None` if the command itself is at
     /// fault.
-    fn error_of(&self, reply: &str) -> Option<quorate_common::error::Error>;
+    fn error_of(&self, reply: &str) -> Option<quorate_api::error::Error>;
 
     /// Runs a script forwarded by another node.
     fn run_script(&self, message: Bytes) -> BoxFuture<'static, Bytes>;

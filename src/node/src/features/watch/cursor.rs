@@ -7,7 +7,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_group::ChangePosition;
 use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u32, put_varint};

@@ -1,7 +1,7 @@
 //! The feeds that dispatchers follow: the merged changes of all groups, or the changes of one group.
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangesAfter, PositionedChange, WatchedKeys};
 use quorate_primitives::GroupId;

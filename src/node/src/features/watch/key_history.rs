@@ -3,8 +3,8 @@
 //! The feed of a migration's destination names the source. These records lead from the key's present owner
 //! back to its owner at the cursor.
 
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::Result;
+use quorate_api::error::Result;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangePosition, ChangesAfter, ChangesPage, PositionedChange, WatchedKeys};
 use quorate_primitives::GroupId;

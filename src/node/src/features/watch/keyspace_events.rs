@@ -185,7 +185,7 @@ impl ClusterMetadata {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::namespace::NamespaceSettings;
+    use quorate_config::namespace::NamespaceSettings;
     use quorate_primitives::key::Key;
     use quorate_state::map::EventClass;
 

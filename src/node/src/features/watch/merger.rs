@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::try_join_all;
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::{Error, ErrorKind, Result};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{
     ChangePosition, ChangesAfter, ChangesPage, GroupQuery, PositionedChange, QueryOutput, SlotOwnership,

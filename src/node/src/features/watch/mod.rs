@@ -23,8 +23,8 @@ use dispatcher::{BATCH_CHANGES_MAX, ChangeBatch, Dispatchers, Inbox, WatchDispat
 use feed::FeedScope;
 use key_history::KeyHistory;
 use merger::{ChangeMerger, SourcedChange, read_page};
-use quorate_common::config::read_consistency::Consistency;
-use quorate_common::error::ErrorKind;
+use quorate_api::error::ErrorKind;
+use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::CHANGES_PAGE_MAX;
 use quorate_group::{ChangesAfter, PositionedChange, SlotOwnership, WatchedKeys};
 use quorate_primitives::GroupId;

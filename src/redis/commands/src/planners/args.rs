@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::{Key, check_user_key};
 use quorate_state::command::{Command, Content, Rejection, Reply};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::Few;
-use quorate_common::idempotency::IdempotencyKey;
+use quorate_api::idempotency::IdempotencyKey;
+use quorate_primitives::Few;
 use quorate_primitives::limits::{IDEMPOTENCY_KEY_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{
     Command, Condition, Content, Expiry, Fill, Rejection, RenewFillLease, Reply, Set, Tags,

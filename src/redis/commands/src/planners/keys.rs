@@ -2,7 +2,7 @@
 //! any type.
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::key::NamespaceId;
 use quorate_state::command::{Command, Condition, Content, Copy, Delete, Rejection, Rename, Reply};
 use quorate_state::map::{Entry, ValuePart};

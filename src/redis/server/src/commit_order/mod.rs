@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
-use quorate_common::error::Result;
-use quorate_common::limits::REQUEST_TIMEOUT_DEFAULT;
+use quorate_config::limits::REQUEST_TIMEOUT_DEFAULT;
 use quorate_node::{Delegation, Latches, WriteOk};
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value, put_varint};
 use quorate_primitives::key::Key;

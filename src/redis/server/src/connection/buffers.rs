@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::mem::{swap, take};
 
 use bytes::BytesMut;
-use quorate_common::client_memory::MemoryCharge;
+use quorate_runtime::client_memory::MemoryCharge;
 
 use crate::limits::{RESP_NEW_BUFFER_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_POOLED_BUFFERS_MAX};
 
@@ -67,7 +67,7 @@ pub(super) fn shrink(buffer: &mut BytesMut, charge: &mut MemoryCharge, retained_
 mod tests {
     use std::sync::Arc;
 
-    use quorate_common::client_memory::ClientMemory;
+    use quorate_runtime::client_memory::ClientMemory;
 
     use super::*;
 

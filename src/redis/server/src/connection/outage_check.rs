@@ -6,10 +6,10 @@
 use std::future::poll_fn;
 
 use futures_util::future::join_all;
+use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::error::{Error, ErrorKind};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
 

@@ -2,9 +2,9 @@
 
 use std::future::pending;
 
+use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::Starting;
-use quorate_common::config::Config;
-use quorate_common::error::{Error, ErrorKind};
+use quorate_config::Config;
 use quorate_transport::listener::testing::responses_at_shutdown;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};

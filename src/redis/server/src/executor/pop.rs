@@ -3,12 +3,12 @@
 //! The keys are read first, so that empty ones cost no log entry. The pop then has the condition that its key
 //! is still the first that exists. Pushes and pops that do not change this cause no conflict.
 
+use quorate_api::error::Result;
 use quorate_commands::plan::PopPlan;
 use quorate_commands::protocol::Value;
-use quorate_common::Few;
-use quorate_common::config::Consistency;
-use quorate_common::error::Result;
+use quorate_config::Consistency;
 use quorate_node::{Read, ReadOk};
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
 use quorate_state::command::{Command, Condition, Reply, Txn};

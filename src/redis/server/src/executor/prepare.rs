@@ -1,6 +1,7 @@
 //! Validates a command, and adds it to the run or queues it for `EXEC`.
 
 use bytes::Bytes;
+use quorate_api::error::Result;
 use quorate_auth::Denied;
 use quorate_commands::errors;
 use quorate_commands::plan::{Context, Plan, WaitPlan};
@@ -8,7 +9,6 @@ use quorate_commands::planners::args::small_integer;
 use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::error::Result;
 use quorate_primitives::key::NamespaceId;
 use quorate_state::command::Command;
 use quorate_state::map::ValuePart;

@@ -58,10 +58,7 @@ impl Executor<'_> {
     }
 
     /// Reads only those keys from the cache that the origin has not served.
-    pub(super) async fn read_with_bypassed(
-        &self,
-        reads: &[Read],
-    ) -> Vec<quorate_common::error::Result<ReadOk>> {
+    pub(super) async fn read_with_bypassed(&self, reads: &[Read]) -> Vec<quorate_api::error::Result<ReadOk>> {
         let read =
             async |read: &Read| match self.uncached.as_ref().and_then(|all| all.get(&read.key)?.bypassed()) {
                 Some(found) => Ok(found),
@@ -71,11 +68,7 @@ impl Executor<'_> {
     }
 
     /// Fills in the values that the origin forbids caching, as the results of the reads that missed.
-    pub(super) fn complete_uncached(
-        &self,
-        reads: &[Read],
-        found: &mut [quorate_common::error::Result<ReadOk>],
-    ) {
+    pub(super) fn complete_uncached(&self, reads: &[Read], found: &mut [quorate_api::error::Result<ReadOk>]) {
         let Some(uncached) = &self.uncached else { return };
         for (read, found) in reads.iter().zip(found) {
             if let (Some(value), Ok(found)) = (uncached.get(&read.key), found) {

@@ -2,10 +2,10 @@
 //! a whole.
 
 use bytes::BytesMut;
+use quorate_api::error::Result;
 use quorate_commands::errors;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::protocol::Value;
-use quorate_common::error::Result;
 use quorate_node::ReadOk;
 use quorate_primitives::limits::HEAVY_STRING_BYTES;
 

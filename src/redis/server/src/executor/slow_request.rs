@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use quorate_commands::planners::spec::KeyPositions;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::limits::SLOW_KEY_BYTES_MAX;
-use quorate_common::trace::{LoggedKey, Protocol, RequestStats, SlowRequest};
 use quorate_lua::limits::SCRIPT_BYTES_MAX;
 use quorate_lua::sha1_hex;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::NamespaceId;
+use quorate_telemetry::limits::SLOW_KEY_BYTES_MAX;
+use quorate_telemetry::trace::{LoggedKey, Protocol, RequestStats, SlowRequest};
 
 use super::UNKNOWN;
 use crate::client_registry::RespClient;

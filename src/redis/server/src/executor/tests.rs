@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::task::Poll;
 
 use futures_util::future::join_all;
-use quorate_common::config::Config;
+use quorate_config::Config;
 
 use super::*;
 use crate::Resp;

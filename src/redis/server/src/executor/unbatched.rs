@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use bytes::BytesMut;
+use quorate_api::error::Result;
 use quorate_commands::errors;
 use quorate_commands::plan::{Plan, ReadReplyBuilder, WriteReplyBuilder};
 use quorate_commands::planners::collections::{
@@ -12,10 +13,9 @@ use quorate_commands::planners::collections::{
 use quorate_commands::planners::spec::{DataCommand, Property};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::Few;
-use quorate_common::config::Consistency;
-use quorate_common::error::Result;
+use quorate_config::Consistency;
 use quorate_node::{Read, WriteOk};
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Reply};
 use quorate_state::map::ValuePart;

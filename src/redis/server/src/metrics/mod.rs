@@ -15,9 +15,9 @@ use std::time::Duration;
 use info_counters::{CommandStats, RateSample, Totals};
 use parking_lot::Mutex;
 use quorate_commands::protocol::Value;
-use quorate_common::metrics::{RequestHistogram, Scrape};
-use quorate_common::per_thread::{PerThread, ShardedCounter};
 use quorate_runtime::clock::boot_ms;
+use quorate_telemetry::metrics::{RequestHistogram, Scrape};
+use quorate_telemetry::per_thread::{PerThread, ShardedCounter};
 
 use crate::command_table;
 use crate::limits::{

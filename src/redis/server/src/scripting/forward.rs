@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
 use quorate_commands::errors;
 use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_commands::protocol::{Value, encode};
-use quorate_common::error::{Error, ErrorKind};
 use quorate_lua::{CalledFunction, Script, ScriptCall};
 use quorate_node::deadline::Deadline;
 use quorate_node::limits::KEY_WAIT_MARGIN_MAX;

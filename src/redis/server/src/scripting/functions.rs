@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_api::functions::{FunctionInfo, Libraries, Library, owner_of};
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::Value;
-use quorate_common::functions::{FunctionInfo, Libraries, Library, owner_of};
 use quorate_lua::{self as lua, CalledFunction, Script};
 use quorate_node::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};

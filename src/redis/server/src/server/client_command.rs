@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::protocol::Value;
-use quorate_common::config::ParseConsistencyError;
+use quorate_config::ParseConsistencyError;
 
 use super::{Call, flatten, help, number, subcommand_error, tracking};
 use crate::client_registry::RespClient;

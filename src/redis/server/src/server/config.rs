@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_api::error::{Error, ErrorKind};
 use quorate_auth::DEFAULT_USER;
 use quorate_auth::limits::ACL_LOG_ENTRIES_MAX;
 use quorate_cluster::{SettingChanges, TinyMemory};
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::Value;
-use quorate_common::config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENTS, MEMORY_MAX};
-use quorate_common::error::{Error, ErrorKind};
-use quorate_common::limits::SLOW_KEPT_MAX;
-use quorate_common::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_config::namespace::{EvictionPolicy, KeyspaceEventFlags};
+use quorate_config::online::{EVICTION_POLICY as POLICY, KEYSPACE_EVENTS as EVENTS, MEMORY_MAX};
 use quorate_node::errors::partly_applied;
+use quorate_telemetry::limits::SLOW_KEPT_MAX;
 use tokio::time::Instant;
 
 use super::{Call, help, number, subcommand_error};

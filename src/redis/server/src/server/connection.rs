@@ -6,7 +6,7 @@ use quorate_auth::{DEFAULT_USER, Denied, GuardedProtocol};
 use quorate_commands::planners::args::is_keyword;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
-use quorate_common::config::Consistency;
+use quorate_config::Consistency;
 
 use super::{Call, client_command, cluster, info, number};
 use crate::acl;

@@ -10,12 +10,12 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::planners::args::{is_keyword, syntax_error};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::protocol::Value;
-use quorate_common::task_supervision::YieldBudget;
 use quorate_node::{KeyEventBatch, KeyNotification};
 use quorate_primitives::blocking;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value, put_varint};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
+use quorate_runtime::task_supervision::YieldBudget;
 
 use super::{Call, help, subcommand_error};
 use crate::acl::rules::may_inspect;

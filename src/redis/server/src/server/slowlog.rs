@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_commands::planners::args::syntax_error;
 use quorate_commands::protocol::Value;
-use quorate_common::trace::{LoggedKey, SlowRequest};
+use quorate_telemetry::trace::{LoggedKey, SlowRequest};
 
 use super::{Call, help, number, subcommand_error};
 use crate::client_registry::RespClient;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
-use quorate_common::client_memory::MemoryCharge;
+use quorate_runtime::client_memory::MemoryCharge;
 use smallvec::SmallVec;
 
 use super::AsOf;

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::bail;
+use quorate_api::types::{ClusterView, GroupSummary, NamespaceView};
 use quorate_cli_io::text_format::format_bytes;
 use quorate_cluster::backup_repository::BackupHead;
-use quorate_common::api_types::{ClusterView, GroupSummary, NamespaceView};
 use quorate_node::memory_shares::keys_bytes_max;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::{SLOTS, Slot};

@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_api::functions::owner_of;
+use quorate_api::types::NamespaceView;
 use quorate_cli_io::api_client::write_failed;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::Format;
 use quorate_cli_io::progress::{Progress, Unit};
 use quorate_cli_io::text_format::{Table, plural};
 use quorate_cluster::backup_repository::BackupHead;
-use quorate_common::api_types::NamespaceView;
-use quorate_common::functions::owner_of;
 use quorate_primitives::key::LOCK_PREFIX;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::LockValue;

@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::Method;
+use quorate_api::types::{ClusterView, NamespaceView};
 use quorate_cli_io::api_client::{CliRequest, read_failed, write_failed};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT, Subject};
@@ -25,9 +26,8 @@ use quorate_cluster::backup_repository::{
     BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
     StoredBackup, save_observed,
 };
-use quorate_common::api_types::{ClusterView, NamespaceView};
-use quorate_common::config::units;
-use quorate_common::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
+use quorate_config::units;
 use quorate_node::BackupSchedule;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_runtime::clock::wall_ms;

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::notice;
 use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup};
-use quorate_common::config::units;
+use quorate_config::units;
 use quorate_runtime::clock::wall_ms;
 use time::{Date, Month};
 

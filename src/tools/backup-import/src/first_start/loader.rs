@@ -18,7 +18,7 @@ use quorate_cluster::ClusterNode;
 use quorate_commands::planners;
 use quorate_commands::planners::spec::{KeyPositions, Property};
 use quorate_commands::protocol::parse::Frame;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::{JsonCommands, RedisCommands as _};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::{Key, NUMBERED_NAMESPACES, NamespaceId};

@@ -19,11 +19,11 @@ use std::path::Path;
 
 use quorate_cli_io::error::Failure;
 use quorate_cluster::{ClusterNode, SettingChanges, TinyMemory};
-use quorate_common::config::Config;
-use quorate_common::config::online::EVICTION_POLICY;
-use quorate_common::config::resource_plan::VALUE_COPIES;
-use quorate_common::config::units::format_bytes;
-use quorate_common::namespace::EvictionPolicy;
+use quorate_config::Config;
+use quorate_config::namespace::EvictionPolicy;
+use quorate_config::online::EVICTION_POLICY;
+use quorate_config::resource_plan::VALUE_COPIES;
+use quorate_config::units::format_bytes;
 use quorate_node::storage::Generation;
 use quorate_primitives::blocking;
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use quorate_cli_io::error::Failure;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_node::storage::{IdentityFile, dump_fingerprint};
 use tracing::{info, warn};
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use quorate_api::types::{ClusterView, GroupSummary, GroupView};
 use quorate_cli_io::api_client::{ApiClient, CliRequest};
 use quorate_cli_io::output::{on_terminal, stderr};
 use quorate_cli_io::text_format::plural;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView};
 use quorate_transport::tls::Dialer;
 use tokio::time::Instant;
 
@@ -117,7 +117,7 @@ fn leaders(groups: &[GroupSummary]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::health::HealthView;
+    use quorate_api::health::HealthView;
 
     use super::*;
 

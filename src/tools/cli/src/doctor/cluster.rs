@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_api::health::{GroupHealth, HealthState, named};
+use quorate_api::types::{ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode};
 use quorate_cli_io::text_format::format_bytes;
-use quorate_common::api_types::{ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode};
-use quorate_common::config::resource_plan::VOLUME_BYTES_MIN;
-use quorate_common::health::{GroupHealth, HealthState, named};
+use quorate_config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_primitives::NodeId;
 use quorate_primitives::slot::SLOTS;
 

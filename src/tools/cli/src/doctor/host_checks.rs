@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_cli_io::text_format::format_bytes;
-use quorate_common::config::resource_plan::VOLUME_BYTES_MIN;
-use quorate_common::limits::RESP_CONNECTIONS_DEFAULT;
+use quorate_config::limits::RESP_CONNECTIONS_DEFAULT;
+use quorate_config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_node::storage::free_bytes;
 use rustix::process::{Resource, getrlimit};
 

@@ -9,11 +9,11 @@ mod host_checks;
 
 use std::path::PathBuf;
 
+use quorate_api::types::GroupView;
 use quorate_cli_io::api_client::{CliRequest, UNREACHABLE};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Failure, Subject};
 use quorate_cli_io::output::Format;
-use quorate_common::api_types::GroupView;
 use serde::Serialize;
 
 use crate::operation::OperationStart;

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use http_body_util::BodyExt;
 use hyper::Method;
+use quorate_api::error::Error;
 use quorate_cli_io::api_client::read_failed;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
@@ -21,7 +22,6 @@ use quorate_cli_io::progress::{Counter, Progress, Unit};
 use quorate_client::ApiRequest;
 use quorate_cluster::backup_repository::BackupHead;
 use quorate_commands::protocol::encode;
-use quorate_common::error::Error;
 use quorate_http::write_exported;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
 use quorate_state::backup::{BackupFrame, BackupKey, BackupReader, BackupRecord, PageReader};

@@ -17,8 +17,8 @@ use quorate_cli_io::error::{Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::text_format::plural;
 use quorate_client::{Mirror, MirrorStats, parse_endpoint};
-use quorate_common::metrics::Scrape;
 use quorate_primitives::redact::redact_url;
+use quorate_telemetry::metrics::Scrape;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ pub(crate) struct MirrorArgs {
     replace: bool,
     /// Address at which to serve Prometheus metrics (/metrics), such as 127.0.0.1:7079; not supported with
     /// Kafka
-    #[arg(long, value_name = "[IP:]PORT", value_parser = quorate_common::config::settings::listen_address)]
+    #[arg(long, value_name = "[IP:]PORT", value_parser = quorate_config::settings::listen_address)]
     metrics: Option<SocketAddr>,
 }
 

@@ -325,7 +325,7 @@ fn debug_command(value: &str) -> anyhow::Result<Option<String>> {
 
 /// Redis's default is above the largest value that Quorate stores.
 fn value_max(value: &str) -> anyhow::Result<Option<String>> {
-    let bytes = quorate_common::config::units::size(value)?;
+    let bytes = quorate_config::units::size(value)?;
     Ok((bytes < quorate_primitives::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
 }
 

@@ -16,8 +16,8 @@ use std::path::Path;
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Format, Output, warn};
-use quorate_common::config::load::load_with_origins;
-use quorate_common::config::settings::SETTINGS;
+use quorate_config::load::load_with_origins;
+use quorate_config::settings::SETTINGS;
 
 use self::syntax::Reader;
 pub(crate) use self::translation::Translation;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_common::config::Config;
-use quorate_common::config::validation::problems;
-use quorate_common::namespace::EvictionPolicy;
+use quorate_config::Config;
+use quorate_config::namespace::EvictionPolicy;
+use quorate_config::validation::problems;
 
 use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
 use super::*;

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail};
-use quorate_common::config::load::{Origin, RawSetting};
-use quorate_common::config::settings::SETTINGS;
-use quorate_common::config::spelling::closest;
+use quorate_config::load::{Origin, RawSetting};
+use quorate_config::settings::SETTINGS;
+use quorate_config::spelling::closest;
 
 use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
 use super::syntax::Directive;

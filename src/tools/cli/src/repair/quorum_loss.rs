@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::Context as _;
+use quorate_api::health::named;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Output, confirm_unless};
 use quorate_cluster::recovery::OfflineNode;
 use quorate_cluster::recovery::plan::{GroupPlan, RecoveryPlan, TxnInDoubt};
 use quorate_cluster::recovery::report::SurvivorReport;
-use quorate_common::health::named;
 use quorate_runtime::clock::wall_ms;
 use quorate_state::map::SlotSpan;
 use serde_json::json;

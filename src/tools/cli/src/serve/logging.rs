@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
-use quorate_common::config::settings::{LogFormat, Settings};
-use quorate_common::trace::log_filter::{self, LogFilterError};
+use quorate_config::log_filter::{self, LogFilterError};
+use quorate_config::settings::{LogFormat, Settings};
 use tokio::runtime::Handle;
 use tracing::Level;
 use tracing_subscriber::filter::{ParseError, Targets};

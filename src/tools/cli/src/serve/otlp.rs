@@ -17,8 +17,8 @@ use opentelemetry_otlp::{SpanExporter, WithExportConfig as _, WithHttpConfig as 
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use quorate_cli_io::error::Failure;
-use quorate_common::trace::TARGET;
 use quorate_primitives::blocking;
+use quorate_telemetry::trace::TARGET;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tracing_subscriber::Layer as _;

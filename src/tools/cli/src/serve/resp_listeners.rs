@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_cluster::{ClusterNode, Starting};
-use quorate_common::config::Config;
-use quorate_common::config::load::{Origin, RawSetting};
+use quorate_config::Config;
+use quorate_config::load::{Origin, RawSetting};
 use quorate_redis_server::{ListenerKind, Resp};
 use quorate_transport::listener::{bind, bind_one_family, bind_unix};
 use quorate_transport::tls::{ClientListener, Security};

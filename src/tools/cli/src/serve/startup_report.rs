@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_auth::Now;
 use quorate_cluster::ClusterNode;
-use quorate_common::config::Config;
-use quorate_common::config::load::{Origin, RawSetting};
-use quorate_common::config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
+use quorate_config::Config;
+use quorate_config::load::{Origin, RawSetting};
+use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
 use quorate_runtime::clock;
 use tokio::time::{Instant, sleep};

@@ -2,13 +2,13 @@
 
 mod watch;
 
+use quorate_api::health::{HealthState, HealthView, named};
+use quorate_api::types::{ClusterView, GroupSummary, NodeState, NodeView, ReplicaTransfer};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::warn;
 use quorate_cli_io::text_format::{Table, format_bytes, format_optional, format_usage, ids};
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeState, NodeView, ReplicaTransfer};
-use quorate_common::health::{HealthState, HealthView, named};
 use quorate_primitives::slot::SLOTS;
 
 /// The width of the column for addresses. It fits the IPv4 address and port of most clusters.
@@ -165,7 +165,7 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::NodeSpec;
+    use quorate_api::types::NodeSpec;
 
     use quorate_cli_io::error::Exit;
 

@@ -4,10 +4,10 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use quorate_api::types::{ClusterView, GroupSummary, NodeView, PlacementMode};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::Format;
-use quorate_common::api_types::{ClusterView, GroupSummary, NodeView, PlacementMode};
 
 use super::{render, request, verdict};
 
@@ -144,7 +144,7 @@ fn group(group: &GroupSummary) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_common::api_types::NodeState;
+    use quorate_api::types::NodeState;
 
     use super::super::tests::cluster;
     use super::*;

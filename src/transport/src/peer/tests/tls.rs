@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::config::Config;
+use quorate_config::Config;
 use quorate_runtime::clock::wall_ms;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

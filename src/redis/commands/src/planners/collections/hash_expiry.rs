@@ -3,7 +3,7 @@
 //! The options are parsed here, because the range of an expiry time depends on the wall clock.
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
 use quorate_state::collection::{CollectionKind, CollectionReply};
 use quorate_state::command::Content;

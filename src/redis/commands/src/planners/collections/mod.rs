@@ -17,7 +17,7 @@ mod zset_ops;
 
 pub use blocking::{block_timeout, script_rejection};
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_state::collection::{
     Collection, CollectionCall, CollectionCommand, CollectionReply, ImplicitArgument,

@@ -1,7 +1,7 @@
 //! Commands that move an element between collections, or pop from the first non-empty of several keys.
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::{Command, MoveElement, MoveMember, PushCommand};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::Key;
 use quorate_state::collection::{CollectionCall, CollectionCommand, CollectionReply, NO_GROUP};

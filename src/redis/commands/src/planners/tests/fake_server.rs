@@ -1,7 +1,7 @@
 //! A test server that executes plans on one group's map as a node would, with one log entry per command.
 
 use bytes::Bytes;
-use quorate_common::Few;
+use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_state::command::{BatchBuilder, Command, Condition, Content, Expiry, Replies, Set};
 use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};

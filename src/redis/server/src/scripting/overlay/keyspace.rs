@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
+use quorate_api::error::{ErrorKind, Result};
 use quorate_commands::plan::{AccessStatistic, KeyspaceOp, ScanPlan};
 use quorate_commands::planners::glob::Glob;
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::planners::keyspace::{random_key_reply, scan_reply};
 use quorate_commands::protocol::Value;
-use quorate_common::config::Consistency;
-use quorate_common::error::{ErrorKind, Result};
+use quorate_config::Consistency;
 use quorate_node::{Scan, Scope};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::SCAN_KEYS_MAX;

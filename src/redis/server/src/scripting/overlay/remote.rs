@@ -9,7 +9,7 @@
 
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::protocol::Value;
-use quorate_common::config::Consistency;
+use quorate_config::Consistency;
 use quorate_node::Read;
 use quorate_primitives::key::Key;
 use quorate_state::collection::CollectionCall;

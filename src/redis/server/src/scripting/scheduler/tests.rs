@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
-use quorate_common::config::Config;
-use quorate_common::task_supervision;
+use quorate_config::Config;
+use quorate_runtime::task_supervision;
 
 use super::*;
 use crate::scripting::overlay::Origin;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_commands::planners::args::syntax_error;
 use quorate_commands::planners::keyspace::matching;
 use quorate_commands::protocol::Value;
-use quorate_common::config::Consistency;
+use quorate_config::Consistency;
 use quorate_node::{Scan, Scope};
 use quorate_primitives::limits::SCAN_KEYS_MAX;
 use quorate_primitives::slot::{SLOTS, Slot, slot_of};

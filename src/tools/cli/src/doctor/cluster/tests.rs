@@ -1,7 +1,7 @@
 //! Tests of the cluster checks. Each breaks a healthy cluster in one way.
 
-use quorate_common::api_types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec, ReplicaView};
-use quorate_common::health::HealthView;
+use quorate_api::health::HealthView;
+use quorate_api::types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec, ReplicaView};
 
 use super::*;
 

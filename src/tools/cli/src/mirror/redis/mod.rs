@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorate_api::types::NamespaceView;
 use quorate_backup_import::redis_client::{RedisAddress, RedisReply};
 use quorate_backup_import::target_reader::ImportTarget;
 use quorate_cli_io::api_client::read_failed;
@@ -31,7 +32,6 @@ use quorate_cli_io::error::{Exit, Failure, NAMESPACE_DEFAULT};
 use quorate_cli_io::output::{notice, warn};
 use quorate_cli_io::signals::Signals;
 use quorate_client::{ApiRequest, Client, Mirror, MirrorError, MirrorErrorScope, MirrorStats};
-use quorate_common::api_types::NamespaceView;
 use quorate_primitives::key::{DEFAULT_NAMESPACE, NUMBERED_NAMESPACES, NamespaceId};
 use quorate_runtime::clock;
 use quorate_state::rdb::{dump_libraries, load_libraries};

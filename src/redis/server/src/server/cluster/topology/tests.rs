@@ -1,4 +1,4 @@
-use quorate_common::api_types::NodeSpec;
+use quorate_api::types::NodeSpec;
 
 use super::*;
 

@@ -1,0 +1,831 @@
+//! The data formats of the HTTP API that the server shares with its clients: the JSON types of the cluster
+//! and admin endpoints, and the mapping from media types to stored content types.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_primitives::limits::CONTENT_TYPE_BYTES_MAX;
+use quorate_primitives::{GroupId, NodeId};
+use quorate_state::command::Content;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::error::Error;
+use crate::health::{GroupHealth, HealthView, named};
+use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
+pub use quorate_config::online::SettingView;
+use quorate_config::units::format_bytes;
+
+/// The cluster's status: the response to `GET /v1/cluster`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ClusterView {
+    /// The random id assigned when the cluster was bootstrapped.
+    pub cluster_id: String,
+    /// Epoch of the slot table.
+    pub epoch: u64,
+    /// The target number of voters of each data group.
+    pub replication_factor: usize,
+    /// Whether automatic rebalancing is paused. The replicas of a dead node are then not replaced.
+    pub rebalancing_paused: bool,
+    /// Whether groups are added as the cluster grows. False if an operator has chosen their number.
+    #[serde(default)]
+    pub adds_groups: bool,
+    /// Every node.
+    pub nodes: Vec<NodeView>,
+    /// Every group, the meta group (0) first.
+    pub groups: Vec<GroupSummary>,
+    /// The slot table: sorted ranges that cover all 16,384 slots.
+    pub slots: Vec<SlotRange>,
+    /// The health summary.
+    pub health: HealthView,
+    /// The replicas that are catching up.
+    pub transfers: Vec<ReplicaTransfer>,
+    /// The results of the consistency checks.
+    pub consistency: ConsistencyView,
+    /// The status of scheduled backups. Absent if there is no schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupStatus>,
+}
+
+impl ClusterView {
+    /// Returns the groups whose voters an operator has chosen.
+    pub fn manually_placed_groups(&self) -> Vec<GroupId> {
+        let manual = self.groups.iter().filter(|group| group.placement == PlacementMode::Manual);
+        manual.map(|group| group.id).collect()
+    }
+
+    /// Returns the broken or slow links between running nodes, each with the node at which it begins.
+    pub fn impaired_links(&self) -> Vec<(&NodeView, &LinkView)> {
+        let is_up = |id: NodeId| self.nodes.iter().any(|node| node.id == id && node.is_up());
+        let links =
+            self.nodes.iter().flat_map(|node| node.impaired_links.iter().map(move |link| (node, link)));
+        links.filter(|(_, link)| is_up(link.to)).collect()
+    }
+
+    /// Returns the groups that have a working leader which their voter on `node` does not reach.
+    pub fn leaders_missed_by(&self, node: &NodeView) -> Vec<GroupId> {
+        let led =
+            self.groups.iter().filter(|group| group.leader.is_some() && group.voters.contains(&node.id));
+        led.map(|group| group.id).filter(|group| node.leaderless.contains(group)).collect()
+    }
+}
+
+/// The status of scheduled backups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BackupStatus {
+    /// Whether the schedule works.
+    pub state: BackupState,
+    /// The age of the last backup, and the reason if the last attempt failed.
+    pub detail: String,
+}
+
+/// Whether scheduled backups work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum BackupState {
+    /// The first backup has not finished yet.
+    Pending,
+    /// The last backup is recent.
+    Ok,
+    /// The last attempt failed.
+    Failing,
+    /// No backup has succeeded for two intervals, although none has failed.
+    Overdue,
+}
+
+impl BackupState {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Ok => "ok",
+            Self::Failing => "failing",
+            Self::Overdue => "overdue",
+        }
+    }
+
+    /// Returns whether an operator must act.
+    pub fn is_problem(self) -> bool {
+        matches!(self, Self::Failing | Self::Overdue)
+    }
+}
+
+/// The results of the consistency checks, which compare the replicas of each group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ConsistencyView {
+    /// When the last check of all groups ended, as Unix time in ms.
+    pub checked_ms: Option<u64>,
+    /// The groups in which the last attempt did not compare every replica.
+    pub incomplete: Vec<GroupId>,
+    /// The differences that no later check has found to be repaired.
+    pub mismatches: Vec<Mismatch>,
+    /// The number of times that any check has found a difference.
+    pub mismatches_total: u64,
+}
+
+/// Replicas of one group that have different states after the same log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Mismatch {
+    /// The group.
+    pub group: GroupId,
+    /// The index of the log entry.
+    pub index: u64,
+    /// The nodes whose replicas differ from the majority of those compared, or all of them if there is none.
+    pub nodes: Vec<NodeId>,
+    /// The number of slots whose keys differ. If it is 0, only the state outside the slots differs.
+    pub slot_count: usize,
+    /// The first of those slots.
+    pub slots: Vec<u16>,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "group {} is inconsistent on {}: ", self.group, named("node", &self.nodes))?;
+        match (self.slot_count, self.slot_count.saturating_sub(self.slots.len())) {
+            (0, _) => write!(f, "the keys are equal, but counters, transactions or sessions differ"),
+            (_, 0) => write!(f, "keys differ in {}", named("slot", &self.slots)),
+            (_, more) => write!(f, "keys differ in {} and {more} more", named("slot", &self.slots)),
+        }
+    }
+}
+
+/// Something that happened in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Event {
+    /// When the event was observed, as Unix time in ms.
+    pub at_ms: u64,
+    /// The node that observed it.
+    pub node: NodeId,
+    /// `election`, `node`, `membership`, `health`, `operation`, `repair` or `settings`.
+    pub kind: String,
+    /// A sentence that describes it.
+    pub text: String,
+}
+
+/// The settings in effect: the response to `GET /v1/cluster/config`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SettingsView {
+    /// One row for each setting, or several if nodes differ in its value or source.
+    pub settings: Vec<SettingView>,
+    /// The nodes that did not respond.
+    pub unreachable: Vec<NodeId>,
+}
+
+/// The progress of a transfer of data to a replica or a group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Transfer {
+    /// The current phase. The other fields describe only this phase.
+    pub phase: TransferPhase,
+    /// The bytes transferred so far.
+    pub done_bytes: u64,
+    /// An estimate of all bytes. It grows with the writes of clients.
+    pub total_bytes: u64,
+    /// The recent rate.
+    pub bytes_per_second: u64,
+    /// An estimate of the remaining time; `null` if there is none yet, or the remainder does not shrink.
+    pub remaining_seconds: Option<u64>,
+    /// While the group's writes are slowed for this transfer: their limit, in bytes per second.
+    pub write_limit: Option<u64>,
+}
+
+/// What a transfer is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum TransferPhase {
+    /// A replica receives a snapshot.
+    #[default]
+    Snapshot,
+    /// The replica loads that snapshot.
+    Install,
+    /// A replica receives the log entries that it has missed.
+    Log,
+    /// A group receives the keys of migrating slots.
+    Slots,
+}
+
+impl TransferPhase {
+    /// Returns the name that the API uses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Snapshot => "snapshot",
+            Self::Install => "install",
+            Self::Log => "log",
+            Self::Slots => "slots",
+        }
+    }
+}
+
+impl fmt::Display for Transfer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [done, total, rate] =
+            [self.done_bytes, self.total_bytes, self.bytes_per_second].map(format_bytes);
+        match self.phase {
+            TransferPhase::Install => write!(f, "loading the snapshot of {total}")?,
+            TransferPhase::Slots => write!(f, "{done} of {total} at {rate}/s")?,
+            phase => write!(f, "sending the {}: {done} of {total} at {rate}/s", phase.name())?,
+        }
+        if let Some(seconds) = self.remaining_seconds {
+            write!(f, ", about {seconds} s left")?;
+        }
+        if let Some(limit) = self.write_limit {
+            write!(f, "; writes are slowed to {}/s", format_bytes(limit))?;
+        }
+        Ok(())
+    }
+}
+
+/// A replica that is catching up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReplicaTransfer {
+    /// The replica's group.
+    pub group: GroupId,
+    /// The replica's node.
+    pub node: NodeId,
+    /// The progress.
+    pub transfer: Transfer,
+}
+
+/// The hottest or the biggest keys of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct KeyReport {
+    /// The keys, the hottest or biggest first.
+    pub keys: Vec<ReportedKey>,
+    /// False if a node or group did not respond, or the search reached the request's timeout.
+    pub complete: bool,
+}
+
+/// One key of a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReportedKey {
+    /// The name of the key's namespace, or its database number.
+    pub ns: String,
+    /// The key, with backslash escapes for quotes and for bytes that are not printable ASCII. A key of more
+    /// than 1 KiB is truncated, and ends with `...`.
+    pub key: String,
+    /// The group that stores the key.
+    pub group: u32,
+    /// The type, as Redis's `TYPE` names it.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The memory that the key uses on one replica, in bytes.
+    pub bytes: u64,
+    /// The number of elements, if the value is a collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub elements: Option<u64>,
+    /// For a hot key, the number of recent reads. It halves every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<u64>,
+    /// For a hot key, the number of recent writes. It halves every minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<u64>,
+}
+
+/// Cluster-wide statistics for the last hour: the response to `GET /v1/cluster/history`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HistoryView {
+    /// The length of a period, ms.
+    pub period_ms: u64,
+    /// Upper bounds of the durations in `latency`, µs.
+    pub latency_bounds_us: Vec<u64>,
+    /// The periods, oldest first. Periods in which no node was running are omitted.
+    pub periods: Vec<PeriodView>,
+}
+
+/// The statistics of one period.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PeriodView {
+    /// The end of the period, as Unix time in ms.
+    pub at_ms: u64,
+    /// Operations over HTTP, counting each key separately.
+    pub http: u64,
+    /// Operations over the Redis protocol, counting each key separately.
+    pub resp: u64,
+    /// Operations over either protocol that were rejected, or whose outcome is unknown.
+    pub failed: u64,
+    /// Key lookups.
+    pub reads: u64,
+    /// Lookups that found the key.
+    pub hits: u64,
+    /// Latency histogram: one count for each upper bound, plus an overflow bucket.
+    pub latency: Vec<u64>,
+    /// The number of keys at the end of the period.
+    pub keys: u64,
+    /// Memory used by the maps and logs of all replicas at the end of the period, in bytes.
+    pub memory_bytes: u64,
+    /// Keys that were evicted.
+    pub evicted: u64,
+    /// Keys that expired.
+    pub expired: u64,
+    /// Client connections at the end of the period.
+    pub connections: u64,
+    /// Resident memory of the processes at the end of the period, in bytes.
+    pub resident_bytes: u64,
+    /// User and system CPU time of the processes, in ms.
+    pub cpu_ms: u64,
+}
+
+/// The state of a node in the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeState {
+    /// Just added to the cluster. Only the response to that request has this state.
+    Admitted,
+    /// Running, and able to host replicas.
+    Active,
+    /// Running, but must host no replicas.
+    Drained,
+    /// Shutting down.
+    Stopping,
+    /// Unreachable from the responding node.
+    #[default]
+    Down,
+}
+
+impl NodeState {
+    /// Returns the name that the state has in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Admitted => "admitted",
+            Self::Active => "active",
+            Self::Drained => "drained",
+            Self::Stopping => "stopping",
+            Self::Down => "down",
+        }
+    }
+}
+
+/// The status of one node. Values that only the node can report are `None` if it is unreachable.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NodeView {
+    /// The node id.
+    pub id: NodeId,
+    /// The address of the node's HTTP API.
+    pub http: String,
+    /// The address at which peers reach the node.
+    pub peer: String,
+    /// Failure zone, empty if none was given.
+    pub zone: String,
+    /// `active`, `drained` (must host no replicas), `stopping`, or `down` (unreachable from the responding
+    /// node).
+    pub state: NodeState,
+    /// The node's software version; empty if it is unreachable.
+    pub version: String,
+    /// The number of groups that the node leads.
+    pub leads: Option<u32>,
+    /// The number of replicas on the node.
+    pub replicas: Option<u32>,
+    /// Memory used by the node's maps and log, in bytes.
+    pub memory_bytes: Option<u64>,
+    /// The node's memory limit, in bytes.
+    pub memory_max_bytes: Option<u64>,
+    /// Whether keys of the default namespace are evicted near the memory limit.
+    pub evicts: bool,
+    /// Disk space used by the node's log and snapshots, in bytes.
+    pub disk_bytes: Option<u64>,
+    /// Free space on the file system of the data directory, in bytes; `None` if unknown.
+    pub disk_free_bytes: Option<u64>,
+    /// Groups whose replica on this node has a corrupt snapshot and is waiting for one from a peer.
+    pub repairing: Vec<GroupId>,
+    /// Groups whose replica on this node stays closed, because it has committed entries that the group has
+    /// lost.
+    pub diverged: Vec<GroupId>,
+    /// Groups whose replica on this node reaches no leader that can commit.
+    pub leaderless: Vec<GroupId>,
+    /// The direct links from this node to others that are broken or slow.
+    pub impaired_links: Vec<LinkView>,
+    /// While the node rejects client writes because its disk is full: the reason.
+    pub disk_full: Option<String>,
+    /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
+    /// nodes.
+    pub clock_ms: Option<u64>,
+    /// The earliest expiry of the node's TLS certificates, as Unix time in ms; `None` if it has none.
+    pub certificate_expires_ms: Option<u64>,
+    /// The node's liveness as observed by the responding node; `None` for the responding node itself.
+    pub seen: Option<LivenessView>,
+}
+
+/// A broken or slow direct link to a peer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LinkView {
+    /// The peer.
+    pub to: NodeId,
+    /// The round trip of the link, in ms; `None` if it is broken.
+    pub round_trip_ms: Option<u32>,
+    /// The node that relays the messages to the peer, if any.
+    pub relay: Option<NodeId>,
+    /// Whether messages reach the peer by any route.
+    pub is_reachable: bool,
+}
+
+/// The liveness of a peer, as one node observes it from their traffic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LivenessView {
+    /// `alive`, `suspect` (briefly silent) or `down`.
+    pub state: String,
+    /// A short explanation of the state.
+    pub reason: String,
+    /// How long the peer has been in this state, in ms.
+    pub for_ms: u64,
+}
+
+impl NodeView {
+    /// Returns whether the node is reachable, regardless of other problems.
+    pub fn is_up(&self) -> bool {
+        matches!(self.state, NodeState::Active | NodeState::Drained | NodeState::Stopping)
+    }
+
+    /// Returns the view of a node for which only its membership record is known.
+    pub fn from_spec(spec: NodeSpec, state: NodeState) -> Self {
+        Self { id: spec.id, http: spec.http, peer: spec.peer, zone: spec.zone, state, ..Self::default() }
+    }
+}
+
+/// The name, database number and settings of a namespace after a change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NamespaceConfig {
+    /// The namespace's name, or its database number if it has no name.
+    pub name: String,
+    /// The database number, for `SELECT`.
+    pub db: u16,
+    /// The namespace's own settings, without inherited values.
+    pub settings: NamespaceSettings,
+}
+
+/// The settings and usage of one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NamespaceView {
+    /// The namespace's name, or its database number if it has no name.
+    pub name: String,
+    /// The database number, for `SELECT`.
+    pub db: u16,
+    /// The namespace's own settings, without inherited values.
+    pub settings: NamespaceSettings,
+    /// The effective eviction policy, inherited from the `default` namespace if unset.
+    pub eviction: EvictionPolicy,
+    /// The number of keys, including expired keys that have not been removed yet.
+    pub keys: u64,
+    /// Memory used by the keys and values, in bytes, not counting replicas.
+    pub bytes: u64,
+    /// The number of keys with a TTL.
+    pub expiring: u64,
+}
+
+/// How the voters of a group are chosen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum PlacementMode {
+    /// The rebalancer chooses the voters.
+    #[default]
+    Automatic,
+    /// An operator has added or removed a voter. The rebalancer only replaces dead or drained voters.
+    Manual,
+}
+
+/// A summary of one Raft group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupSummary {
+    /// The group id.
+    pub id: GroupId,
+    /// The leader, if there is one.
+    pub leader: Option<NodeId>,
+    /// The current term, if any replica is reachable.
+    pub term: Option<u64>,
+    /// The voting members.
+    pub voters: Vec<NodeId>,
+    /// The learners (non-voting members).
+    pub learners: Vec<NodeId>,
+    /// How the voters are chosen.
+    pub placement: PlacementMode,
+    /// The number of slots that the group owns.
+    pub slots: u32,
+    /// The group's health. Absent from the view of one replica (`?local=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<GroupHealth>,
+}
+
+/// The response to `GET /v1/cluster/groups/{g}`: one group as seen by its leader, or by the responding node
+/// if there is no leader.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupView {
+    /// Id, leader, term, members and slots.
+    #[serde(flatten)]
+    pub summary: GroupSummary,
+    /// The node whose view this is.
+    pub seen_by: NodeId,
+    /// The two sets of voters, while the group is in a joint configuration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joint: Vec<Vec<NodeId>>,
+    /// The other groups whose decision a transaction or a slot migration has awaited here for more than two
+    /// seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks_wait_for: Vec<GroupId>,
+    /// First log index still in the log.
+    pub log_first: Option<u64>,
+    /// Last log index.
+    pub log_last: Option<u64>,
+    /// Last index known to be committed.
+    pub committed: Option<u64>,
+    /// Last index applied.
+    pub applied: Option<u64>,
+    /// Last index in the current snapshot.
+    pub snapshot: Option<u64>,
+    /// Bytes of log since the last purge.
+    pub log_bytes: Option<u64>,
+    /// The replication progress of each replica. Only the leader reports it.
+    pub replicas: Vec<ReplicaView>,
+    /// The group time (the replicated clock by which keys expire), in ms.
+    pub time_ms: Option<u64>,
+    /// The number of keys stored.
+    pub keys: Option<u64>,
+    /// The size of the stored keys and values, in bytes.
+    pub bytes: Option<u64>,
+    /// Checksum of the entire replicated state at `applied`. Requested with `?digest=true`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub digest: Option<String>,
+}
+
+impl GroupView {
+    /// Returns the voters that acknowledged a recent heartbeat. Only a leader's view has any.
+    pub fn healthy_voters(&self) -> impl Iterator<Item = NodeId> {
+        let healthy = self.replicas.iter().filter(|replica| replica.healthy).map(|replica| replica.node);
+        healthy.filter(|node| self.summary.voters.contains(node))
+    }
+
+    /// Returns the replicas that are catching up. Only a leader's view has any.
+    pub fn transfers(&self) -> impl Iterator<Item = ReplicaTransfer> {
+        let group = self.summary.id;
+        self.replicas.iter().filter_map(move |replica| {
+            Some(ReplicaTransfer { group, node: replica.node, transfer: replica.transfer? })
+        })
+    }
+}
+
+/// The replication progress of one replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReplicaView {
+    /// The node that hosts the replica.
+    pub node: NodeId,
+    /// The highest log index known to be replicated to this replica.
+    pub matched: Option<u64>,
+    /// The number of entries by which the replica trails the leader's log.
+    pub lag: u64,
+    /// Whether the replica acknowledged a recent heartbeat.
+    pub healthy: bool,
+    /// The time since the leader sent the newest heartbeat that the replica acknowledged, in ms. `None` if it
+    /// has acknowledged none of this leader.
+    pub acked_ms_ago: Option<u64>,
+    /// Whether the replica is healthy, and has every entry that was applied two seconds ago.
+    pub caught_up: bool,
+    /// The replica's progress while it catches up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
+}
+
+/// A contiguous range of slots owned by one group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct SlotRange {
+    /// First slot.
+    pub first: u16,
+    /// Last slot, inclusive.
+    pub last: u16,
+    /// The group that owns the slots.
+    pub group: GroupId,
+}
+
+/// The state of a long-running operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationState {
+    /// In progress.
+    Running,
+    /// Finished.
+    Done,
+    /// Failed; `detail` gives the reason.
+    Failed,
+}
+
+/// A long-running operation: the response to `GET /v1/operations/{id}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Operation {
+    /// The operation id.
+    pub id: String,
+    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`,
+    /// `add-groups`, `remove-group`, `merge-groups`, `move-slots`, `verify`.
+    pub kind: String,
+    /// The group that the operation affects, if any.
+    pub group: Option<GroupId>,
+    /// The node that the operation affects, if any.
+    pub node: Option<NodeId>,
+    /// The node that executes the operation.
+    pub by: Option<NodeId>,
+    /// The operation's state.
+    pub state: OperationState,
+    /// The current step, or the final result.
+    pub detail: String,
+    /// The number of slots that a running slot migration has moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_moved: Option<u32>,
+    /// The number of slots that a running slot migration moves in total.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slots_total: Option<u32>,
+    /// The progress of the data that the operation is moving. The server ends such an operation when its
+    /// progress stops.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Transfer>,
+    /// Why the cluster started the operation automatically; absent if an operator requested it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The error, if the operation failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Error>,
+    /// When the operation started, as Unix time in ms.
+    pub started_ms: u64,
+    /// When this record was last updated, as Unix time in ms.
+    pub updated_ms: u64,
+}
+
+/// The body of `PUT /v1/cluster/rebalance`. A request changes the fields that it has; the response has both.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RebalanceSettings {
+    /// Whether automatic rebalancing is paused.
+    pub paused: Option<bool>,
+    /// The target number of voters of each data group, at most the number of nodes.
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    pub replication_factor: Option<usize>,
+    /// Whether groups are added automatically as the cluster grows.
+    pub adds_groups: Option<bool>,
+}
+
+/// The status of automatic rebalancing: the response to `GET /v1/cluster/rebalance`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RebalanceView {
+    /// Whether automatic rebalancing is paused.
+    pub paused: bool,
+    /// The replication factor: the target number of replicas per group.
+    pub replication_factor: usize,
+    /// The planned moves, even while paused: up to 64 replica moves in order, then leadership transfers and
+    /// slot migrations.
+    pub next: Vec<MoveView>,
+    /// The nodes that are not in the rebalancing plan yet, because they came up too recently.
+    pub settling: Vec<NodeId>,
+    /// The groups that are not in the rebalancing plan, because they have no leader with a quorum.
+    pub leaderless: Vec<GroupId>,
+}
+
+/// A planned replica move, leadership transfer or slot migration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct MoveView {
+    /// `add-replica`, `remove-replica`, `lead`, `move-slots` or `add-groups`.
+    pub kind: String,
+    /// The group; for a slot migration, the destination group; for `add-groups`, a new group.
+    pub group: GroupId,
+    /// The node that gains or loses the replica, or becomes leader; absent for the other kinds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The reason for the move.
+    pub reason: String,
+}
+
+/// The identity and addresses of a node. Sent in `POST /v1/cluster/nodes` and in a peer's join request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct NodeSpec {
+    /// The node id.
+    pub id: NodeId,
+    /// The address of the node's HTTP API.
+    pub http: String,
+    /// The address at which peers reach the node.
+    pub peer: String,
+    /// Failure zone.
+    #[serde(default)]
+    pub zone: String,
+    /// The address of the standalone Redis port, if enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resp: Option<String>,
+    /// The address of the Redis Cluster port, if enabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resp_cluster: Option<String>,
+}
+
+/// The node's readiness: the response to `GET /readyz?verbose`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReadyView {
+    /// Whether every check passed.
+    pub ready: bool,
+    /// The result of each check.
+    pub checks: Vec<ReadyCheck>,
+}
+
+/// One check of [`ReadyView`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ReadyCheck {
+    /// The name of the check, such as `joined`, `leaders`, `caught-up`, `replicas` or `disk`.
+    pub name: String,
+    /// Whether the check passed.
+    pub ok: bool,
+    /// Details of the check's result.
+    pub detail: String,
+}
+
+/// A token or another user, without its passwords.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TokenView {
+    /// The token id, which is not secret.
+    pub id: String,
+    /// The name of the token's user.
+    pub name: String,
+    /// The ACL rules of each selector, and then each right.
+    pub allow: Vec<String>,
+    /// When the token was created, as Unix time in ms.
+    pub created_ms: u64,
+    /// When the token expires, as Unix time in ms; `null` if it never expires.
+    pub expires_ms: Option<u64>,
+    /// The token's rate limit in operations per second, per node; absent if unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operations_per_second: Option<u64>,
+}
+
+/// Why a value cannot be stored with its media type.
+#[derive(Debug, thiserror::Error)]
+pub enum ContentTypeError {
+    /// The media type is malformed or too long.
+    #[error(
+        "invalid Content-Type: expected type/subtype in at most {CONTENT_TYPE_BYTES_MAX} ASCII characters"
+    )]
+    Type,
+    /// The media type is JSON, but the value is not valid JSON.
+    #[error("the body is not JSON: {0}")]
+    Json(serde_json::Error),
+}
+
+/// Returns the content type for a value sent with this `Content-Type`. The value's bytes are stored
+/// unchanged.
+///
+/// # Errors
+/// [`ContentTypeError::Type`] if the media type is malformed or too long, and [`ContentTypeError::Json`] if
+/// it is `application/json` but the value is not JSON.
+pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content, ContentTypeError> {
+    let Some(content_type) = content_type else { return Ok(Content::Octets) };
+    let media_type = std::str::from_utf8(content_type).map_err(|_| ContentTypeError::Type)?.trim();
+    match normalize_media_type(media_type).as_str() {
+        "application/octet-stream" | "application/x-www-form-urlencoded" => Ok(Content::Octets),
+        "application/json" => json_content(bytes),
+        "text/plain" | "text/plain;charset=utf-8" if std::str::from_utf8(bytes).is_ok() => Ok(Content::Text),
+        _ => media_content(media_type),
+    }
+}
+
+/// Returns a media type in lower case, without blanks and quotes, for comparisons.
+pub fn normalize_media_type(media_type: &str) -> String {
+    media_type.chars().filter(|c| !matches!(c, ' ' | '\t' | '"')).collect::<String>().to_ascii_lowercase()
+}
+
+fn json_content(bytes: &Bytes) -> Result<Content, ContentTypeError> {
+    let raw: &RawValue = serde_json::from_slice(bytes).map_err(ContentTypeError::Json)?;
+    match raw.get().starts_with('"') {
+        true => Ok(Content::Media(Bytes::from_static(b"application/json"))),
+        false => Ok(Content::Json),
+    }
+}
+
+fn media_content(name: &str) -> Result<Content, ContentTypeError> {
+    let printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
+    if name.len() > CONTENT_TYPE_BYTES_MAX || !printable || !name.contains('/') {
+        return Err(ContentTypeError::Type);
+    }
+    Ok(Content::Media(Bytes::copy_from_slice(name.as_bytes())))
+}
