@@ -1,6 +1,7 @@
 //! Errors that several modules create, and changes to the outcome of an error.
 
 use quorate_api::error::{Error, ErrorKind};
+use quorate_primitives::GroupId;
 use quorate_primitives::outcome::Outcome;
 
 /// Marks an error as not applied, because it occurred before anything was written.
@@ -35,4 +36,10 @@ pub(crate) fn contention_timeout() -> Error {
 /// Returns the error for a request that was divided among the groups by an outdated slot table.
 pub(crate) fn just_migrated() -> Error {
     Error::not_applied(ErrorKind::Moving, "a key's slot has just migrated; try again")
+}
+
+/// Returns the error for a command to which a group has not replied. That shows neither success nor that
+/// nothing was applied, so the outcome is unknown.
+pub(crate) fn missing_reply(group: GroupId) -> Error {
+    Error::internal("a group returned no reply to a command").group(group)
 }

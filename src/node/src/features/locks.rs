@@ -18,7 +18,7 @@ use quorate_state::map::ValuePart;
 use quorate_telemetry::trace;
 use tokio::time::{Instant, timeout_at};
 
-use crate::errors::nothing_written;
+use crate::errors::{missing_reply, nothing_written};
 use crate::limits::WATCH_PROGRESS_DEFAULT;
 use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
@@ -247,7 +247,7 @@ impl Locks<'_> {
                 Err(Error { current_version: current, ..error.group(result.group) })
             }
             Reply::Many(replies) => {
-                let reply = replies.into_iter().next().unwrap_or(Reply::Done);
+                let reply = replies.into_iter().next().ok_or_else(|| missing_reply(result.group))?;
                 Ok(WriteOk { reply, ..result })
             }
             _ => Ok(result),

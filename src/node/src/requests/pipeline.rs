@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::Requests;
 use super::write::{WriteResults, fail, group_of_command};
 use crate::deadline::Deadline;
+use crate::errors::missing_reply;
 use crate::limits::{PIPELINE_TIME_SLICE, WRITE_BATCH_REPLY_BYTES_MAX};
 use crate::metadata::ClusterMetadata;
 use crate::routing::namespace_identity::uses_names;
@@ -230,11 +231,13 @@ impl Requests {
                     for &index in &indexes {
                         let reply = match &writes[index] {
                             Command::Txn(txn) => {
-                                Reply::Many(replies.by_ref().take(txn.commands.len()).collect())
+                                let own: Vec<_> = replies.by_ref().take(txn.commands.len()).collect();
+                                (own.len() == txn.commands.len()).then_some(Reply::Many(own))
                             }
-                            _ => replies.next().unwrap_or(Reply::Done),
+                            _ => replies.next(),
                         };
-                        results[index] = Some(Ok(WriteOk { group, time_ms, reply }));
+                        let reply = reply.ok_or_else(|| missing_reply(group));
+                        results[index] = Some(reply.map(|reply| WriteOk { group, time_ms, reply }));
                     }
                     return None;
                 }

@@ -45,7 +45,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::WriteOk;
-use crate::errors::{contention_timeout, just_migrated, no_key, nothing_written};
+use crate::errors::{contention_timeout, just_migrated, missing_reply, no_key, nothing_written};
 use crate::limits::{ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR, TXN_START_TIME_AGE_MAX};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
@@ -187,7 +187,7 @@ impl Coordinator {
             return self.commit_in_group(group, share, locking.latch, deadline).await;
         }
         let replies = Prepares::begin(self, id, &shares, locking, deadline).await?.commit(&shares).await?;
-        Ok(merge_replies(replies, &shares))
+        Ok(merge_replies(replies, &shares)?)
     }
 
     async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
@@ -196,7 +196,7 @@ impl Coordinator {
             // This fails without waiting for a round, unless the group has just returned.
             self.read_time(group, deadline).await?;
         }
-        Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares))
+        Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares)?)
     }
 
     async fn try_move(
@@ -302,11 +302,9 @@ impl Coordinator {
     }
 }
 
-/// Returns a group's reply to its last command. A missing reply does not show that nothing was applied, so
-/// the outcome is then unknown.
+/// Returns a group's reply to its last command.
 fn last_reply(mut replies: Vec<Reply>, group: GroupId) -> Result<Reply> {
-    let detail = "internal error: a group returned no reply to a transaction";
-    replies.pop().ok_or_else(|| Error::unknown(ErrorKind::Internal, detail).group(group))
+    replies.pop().ok_or_else(|| missing_reply(group))
 }
 
 fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::error::Error;
+use quorate_api::error::{Error, Result};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
@@ -11,6 +11,7 @@ use quorate_state::command::{
 use serde::{Deserialize, Serialize};
 
 use crate::WriteOk;
+use crate::errors::missing_reply;
 use crate::limits::TXN_LARGE_BYTES;
 use crate::writes::large_command::unstaged_bytes_max;
 
@@ -104,14 +105,38 @@ pub(super) fn total_bytes(shares: &Shares) -> usize {
 }
 
 /// Merges the groups' replies into command order, converting their times to that of the last group.
-pub(super) fn merge_replies(responses: BTreeMap<GroupId, Replies>, shares: &Shares) -> WriteOk {
+pub(super) fn merge_replies(mut responses: BTreeMap<GroupId, Replies>, shares: &Shares) -> Result<WriteOk> {
     let (group, time_ms) = responses.last_key_value().map_or((0, 0), |(&group, last)| (group, last.time_ms));
+    // Each command belongs to one share, so all of these are overwritten.
     let mut all = vec![Reply::Done; shares.values().map(|share| share.indexes.len()).sum()];
-    for (response, share) in responses.into_values().zip(shares.values()) {
+    for (&group, share) in shares {
+        let response = responses.remove(&group).unwrap_or_default();
+        if response.replies.len() < share.indexes.len() {
+            return Err(missing_reply(group));
+        }
         let by_ms = time_ms.wrapping_sub(response.time_ms) as i64;
         for (&index, reply) in share.indexes.iter().zip(response.replies) {
             all[index] = reply.shifted(by_ms);
         }
     }
-    WriteOk { group, time_ms, reply: Reply::Many(all) }
+    Ok(WriteOk { group, time_ms, reply: Reply::Many(all) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_reply_of_any_group_makes_the_outcome_unknown() {
+        let share = |indexes: &[usize]| GroupShare { indexes: indexes.to_vec(), ..GroupShare::default() };
+        let shares = Shares::from([(1, share(&[0, 2])), (2, share(&[1]))]);
+        let merge = |counts: &[(GroupId, usize)]| {
+            let replies = |count| Replies { time_ms: 0, replies: vec![Reply::Found(None); count] };
+            let responses = counts.iter().map(|&(group, count)| (group, replies(count))).collect();
+            merge_replies(responses, &shares).map(|written| written.reply)
+        };
+        assert_eq!(merge(&[(1, 2), (2, 1)]), Ok(Reply::Many(vec![Reply::Found(None); 3])));
+        assert_eq!(merge(&[(1, 1), (2, 1)]), Err(missing_reply(1)));
+        assert_eq!(merge(&[(1, 2)]), Err(missing_reply(2)));
+    }
 }
