@@ -65,9 +65,6 @@ pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
 /// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own
 /// deadline.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
-/// The most round trips until a leader has confirmed a read. A lease is renewed by heartbeats, which wait for
-/// those in flight, and a new leader first commits an entry.
-pub const QUORUM_ROUND_TRIPS_MAX: u32 = 4;
 /// A read round asks the remaining voters after the heartbeat interval divided by this number.
 pub const HEDGE_DELAY_DIVISOR: u32 = 20;
 /// How long one group may delay a request for read indexes, which other groups share, in addition to the

@@ -6,6 +6,8 @@ use std::time::Duration;
 use quorate_transport::limits::REQUEST_TIMEOUT_MAX;
 use tokio::time::Instant;
 
+use crate::limits::{SLOW_LINK_BYTES_PER_SECOND, WORKER_EXTENSION_MAX};
+
 /// Returns the time until a deadline, or zero if it has passed.
 pub fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
@@ -19,6 +21,11 @@ pub fn millis_until(deadline: Instant) -> u64 {
 /// Returns the deadline of a request that has just arrived with this timeout. The timeout is capped.
 pub fn deadline_in(timeout_ms: u64) -> Instant {
     Instant::now() + Duration::from_millis(timeout_ms).min(REQUEST_TIMEOUT_MAX)
+}
+
+/// Returns the timeout for a message of this size, which a slow link must be able to transfer.
+pub(crate) fn with_transfer_time(timeout: Duration, bytes: usize) -> Duration {
+    timeout + Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64)
 }
 
 /// A deadline that progress extends. A timeout limits how long a request waits, and not how large it may be.
@@ -39,14 +46,31 @@ impl Deadline {
         Self { at, timeout, cap: None }
     }
 
-    /// Returns a deadline that is never extended beyond `cap`.
-    pub fn capped(self, cap: Instant) -> Self {
-        Self { cap: Some(cap), ..self }
+    /// Creates the deadline of a request that occupies a worker thread. Its last step may begin at most
+    /// [`WORKER_EXTENSION_MAX`] late.
+    pub fn on_worker(at: Instant, timeout: Duration) -> Self {
+        Self { at, timeout, cap: Some(at + WORKER_EXTENSION_MAX + timeout) }
+    }
+
+    /// Creates a deadline that is never extended.
+    pub fn fixed(at: Instant) -> Self {
+        Self { at, timeout: Duration::ZERO, cap: Some(at) }
     }
 
     /// Returns when the request times out, unless it makes further progress.
     pub fn at(self) -> Instant {
         self.at
+    }
+
+    /// Returns how long to wait for another node that extends its own copy of this deadline. If the
+    /// extensions have no limit, that is the deadline itself, because the node may have failed.
+    pub fn latest(self) -> Instant {
+        self.cap.unwrap_or(self.at)
+    }
+
+    /// Returns the last time at which a step can begin and have a full timeout before [`Self::latest`].
+    pub fn last_step_at(self) -> Instant {
+        self.latest() - self.timeout
     }
 
     /// Leaves at least a full timeout for the next step. Call this when a part of a large value
@@ -58,6 +82,13 @@ impl Deadline {
     /// Adds the time that the request has spent on its own work.
     pub fn exclude(&mut self, work: Duration) {
         self.extend_to(self.at + work);
+    }
+
+    /// Returns when another attempt will have ended, if it extends the deadline like one that took
+    /// `previous`. It may take twice as long.
+    pub(crate) fn after_another_attempt(mut self, previous: Duration) -> Instant {
+        self.exclude(2 * previous);
+        self.at
     }
 
     fn extend_to(&mut self, later: Instant) {
@@ -73,12 +104,17 @@ mod tests {
     async fn progress_extends_a_deadline_up_to_its_cap_and_never_shortens_it() {
         let now = Instant::now();
         let timeout = Duration::from_secs(7);
-        let cap = now + 2 * timeout;
-        let mut deadline = Deadline::new(now, timeout).capped(cap);
+        let mut deadline = Deadline::on_worker(now, timeout);
         deadline.renew();
         assert_eq!(deadline.at(), now + timeout);
-        deadline.exclude(5 * timeout);
+        assert_eq!(deadline.after_another_attempt(timeout), now + 3 * timeout);
+        deadline.exclude(2 * WORKER_EXTENSION_MAX);
         deadline.renew();
-        assert_eq!(deadline.at(), cap);
+        assert_eq!(deadline.at(), now + WORKER_EXTENSION_MAX + timeout);
+        assert_eq!((deadline.last_step_at(), deadline.latest()), (now + WORKER_EXTENSION_MAX, deadline.at()));
+
+        let mut fixed = Deadline::fixed(now);
+        fixed.exclude(timeout);
+        assert_eq!((fixed.at(), fixed.latest()), (now, now));
     }
 }

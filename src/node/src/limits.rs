@@ -93,6 +93,11 @@ pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 /// The most rounds in which a cross-group write catches up with a large value before it latches its keys.
 pub const CATCH_UP_ROUNDS_MAX: usize = 8;
+/// How much later than its deadline a command on large collections, or the transfer of a script's result, may
+/// end.
+pub const WORKER_EXTENSION_MAX: Duration = Duration::from_secs(45);
+/// The bandwidth for which the timeout of a large message allows.
+pub const SLOW_LINK_BYTES_PER_SECOND: usize = 1 << 20;
 /// The most attempts of an optimistic transaction that extend its deadline and then fail.
 pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
 /// How long a request waits for this node's replica to catch up before it fetches a collection from the
@@ -168,9 +173,6 @@ pub const ORDERED_READS_MAX: usize = 256;
 /// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller
 /// resubmits the rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
-/// The round trips by which the timeout of a read or a proposal is extended: one to the leader, one to a
-/// quorum, and one for each of them that must wait for the previous batch.
-pub const REQUEST_ROUND_TRIPS: u32 = 4;
 /// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
 /// Factor by which a scan widens its slot range when the slots so far did not fill the page.

@@ -25,6 +25,9 @@ pub const TLS_LINGER_BYTES_MAX: usize = 1 << 20;
 pub const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The send buffer of a client connection that is about to close, in bytes. Kernels allow no less.
 pub const CLOSING_SEND_BUFFER_BYTES: usize = 2048;
+/// The round trips by which the timeout of one step of a request is extended: one to the leader, one to a
+/// quorum, and one for each of them that must wait for the previous batch or heartbeat.
+pub const REQUEST_ROUND_TRIPS: u32 = 4;
 /// The default of `--heartbeat`.
 pub const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(100);
 /// Extends a timeout of failure detection in proportion, if the heartbeat is slower than the default.

@@ -18,7 +18,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
 use super::{LeadershipProof, Reads};
-use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, QUORUM_ROUND_TRIPS_MAX, READ_INDEX_WAIT_MAX};
+use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, READ_INDEX_WAIT_MAX};
 
 /// Another node's request for the read index of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,8 +71,7 @@ impl Reads {
         }
         let applied = &self.leadership.applied;
         applied.evictor.record_follower_reads(&request.read_positions, applied.version());
-        let within =
-            READ_INDEX_WAIT_MAX + QUORUM_ROUND_TRIPS_MAX * self.leadership.transport.longest_round_trip();
+        let within = self.leadership.transport.with_round_trips(READ_INDEX_WAIT_MAX);
         self.confirm(request.proof, Instant::now() + within).await.ok()?;
         let last = self.leadership.progress.last()?;
         let LeaderId { term, node_id } = last.leader_id;

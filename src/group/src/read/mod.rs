@@ -40,7 +40,7 @@ use self::round::{ReadRounds, Round, VoteQueries};
 use crate::latch::ReplicaLatches;
 use crate::leadership::{Leadership, NotLeader, is_majority, own_leadership, voters_of};
 use crate::lease::{LeaderLease, SuspendDetector, read_age};
-use crate::limits::{HEDGE_DELAY_DIVISOR, QUORUM_ROUND_TRIPS_MAX, READ_ATTEMPT_MAX};
+use crate::limits::{HEDGE_DELAY_DIVISOR, READ_ATTEMPT_MAX};
 use crate::propose::{Batch, Batcher, ProposeError};
 use crate::snapshot::throttle::SnapshotThrottle;
 use crate::status::ReplicaStatus;
@@ -417,8 +417,8 @@ impl Reads {
         deadline: Instant,
         attempt: impl Future<Output = Result<T, ReadIndexError>>,
     ) -> Result<T, ReadIndexError> {
-        let round_trips = QUORUM_ROUND_TRIPS_MAX * self.leadership.transport.longest_round_trip();
-        let deadline = deadline.min(Instant::now() + READ_ATTEMPT_MAX + round_trips);
+        let within = self.leadership.transport.with_round_trips(READ_ATTEMPT_MAX);
+        let deadline = deadline.min(Instant::now() + within);
         let result = timeout_at(deadline, attempt).await;
         result.unwrap_or_else(|_| Err(ReadIndexError::NoQuorum("the read timed out".into())))
     }

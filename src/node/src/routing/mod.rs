@@ -25,9 +25,7 @@ use self::leader_cache::LeaderCache;
 use self::outages::{Outages, outage_error};
 use crate::deadline::left;
 use crate::errors::no_key;
-use crate::limits::{
-    KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, REQUEST_ROUND_TRIPS, ROUTE_PAUSE,
-};
+use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, ROUTE_PAUSE};
 use crate::metadata::local_copy::LocalMetadata;
 use crate::metadata::{ClusterMetadata, META_GROUP};
 use crate::rpc::{Declined, Forwarded};
@@ -76,10 +74,8 @@ impl Router {
         }
     }
 
-    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest
-    /// working link.
     pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
-        timeout + REQUEST_ROUND_TRIPS * self.storage.transport.longest_round_trip()
+        self.storage.transport.with_round_trips(timeout)
     }
 
     pub(crate) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {

@@ -75,18 +75,17 @@ impl<'a> OptimisticTxn<'a> {
                 Attempted::Conflict(keys) => keys,
                 Attempted::Staged => continue,
             };
-            let mut latched_until = self.deadline;
+            let mut latched_until = self.deadline.at();
             if self.deadline != deadline_before {
                 extended_attempts += 1;
-                // The latches must last for another attempt that is as long as this one.
-                latched_until.exclude(2 * began_at.elapsed());
+                latched_until = self.deadline.after_another_attempt(began_at.elapsed());
             }
             if Instant::now() >= self.deadline.at() || extended_attempts > EXTENDED_ATTEMPTS_MAX {
                 return Err(contention_timeout().into());
             }
             // Holding the old latches while waiting for the new ones could deadlock.
             self.latches = None;
-            self.latches = Some(self.coordinator.latch(&keys, latched_until.at()).await?);
+            self.latches = Some(self.coordinator.latch(&keys, latched_until).await?);
         }
     }
 

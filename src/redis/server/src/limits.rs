@@ -187,9 +187,6 @@ pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
 /// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker
 /// thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
 pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_primitives::limits::REPLY_BYTES_MAX;
-/// How much later than its deadline a command on large collections, or the transfer of a script's result, may
-/// end.
-pub const SCRIPT_EXTENSION_MAX: Duration = Duration::from_secs(45);
 /// A `DUMP` or `RESTORE` of more bytes than this runs on a worker thread, like a script.
 pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes of writes and messages that a script or a transaction buffers until its commit. It fits one

@@ -72,7 +72,7 @@ use self::shared_state::TransportShared;
 #[cfg(feature = "simulation")]
 pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
-use crate::limits::{FRAME_BYTES_MAX, ROUND_TRIP_ADAPTED_MS_MAX};
+use crate::limits::{FRAME_BYTES_MAX, REQUEST_ROUND_TRIPS, ROUND_TRIP_ADAPTED_MS_MAX};
 
 /// The connection of a pair of nodes that a message takes. There are several, so that heartbeats never wait
 /// for snapshots, and stall notices never wait for the event loop.
@@ -337,6 +337,12 @@ impl Transport {
     pub fn longest_round_trip(&self) -> Duration {
         let measured_ms = self.shared.context.status.longest_round_trip_ms();
         Duration::from_millis(measured_ms.min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+    }
+
+    /// Extends the timeout of one step of a request by the time that the step may spend on the slowest
+    /// working link.
+    pub fn with_round_trips(&self, timeout: Duration) -> Duration {
+        timeout + REQUEST_ROUND_TRIPS * self.longest_round_trip()
     }
 
     /// Calls the node that listens at `addr`, over a separate connection. This is for seeds, whose ids are

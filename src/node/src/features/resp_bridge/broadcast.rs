@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::RedisCommands;
+use crate::deadline::with_transfer_time;
 use crate::limits::{
     BROADCAST_BATCH_BYTES, BROADCAST_RETRY_PAUSE, BROADCAST_TIME_SLICE, REQUEST_TIMEOUT_DEFAULT,
 };
@@ -233,8 +233,7 @@ impl Broadcasts {
                 }
                 (outbox.first, outbox.encode_batch())
             };
-            // A slow link gets a second for each MiB.
-            let within = REQUEST_TIMEOUT_DEFAULT + Duration::from_secs(batch.len() as u64 >> 20);
+            let within = with_transfer_time(REQUEST_TIMEOUT_DEFAULT, batch.len());
             match self.requests.router.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
                 Ok(response) => {
                     if let Some(outbox) = self.outboxes.lock().get_mut(&peer) {

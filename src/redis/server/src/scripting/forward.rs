@@ -30,7 +30,6 @@ use super::commands::no_script;
 use super::overlay::{Actor, Origin};
 use super::scheduler::{JobReplies, JobStep, ScriptJob, StepWork};
 use crate::command_table::CommandKind;
-use crate::limits::SCRIPT_EXTENSION_MAX;
 use crate::{RespShared, acl, command_table};
 
 /// Response tag: nothing was changed, because the receiver does not know the user or the job failed.
@@ -103,10 +102,10 @@ pub(super) async fn run(
     let is_read_only = steps.iter().all(JobStep::is_read_only);
     let proposal = (!is_read_only).then(|| node.delegate(group));
     // The leader extends the deadline of a command on large values. The call still ends if that node fails.
-    let respond_by = if job.has_only_commands() {
-        deadline + SCRIPT_EXTENSION_MAX + node.request_timeout()
+    let mut extended = if job.has_only_commands() {
+        Deadline::on_worker(deadline, node.request_timeout())
     } else {
-        deadline
+        Deadline::fixed(deadline)
     };
     // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
@@ -122,7 +121,7 @@ pub(super) async fn run(
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
-        match node.resp_bridge().send_script(leader, first, request.encode(), respond_by).await {
+        match node.resp_bridge().send_script(leader, first, request.encode(), extended.latest()).await {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
                 Some(NOT_EXECUTED) | None => return None,
@@ -137,9 +136,8 @@ pub(super) async fn run(
             Err(_) => return None,
         }
         // The writes may have been committed. The job may run again only if the group rules that out.
-        let mut recover_by = Deadline::new(deadline, node.request_timeout()).capped(respond_by);
-        recover_by.renew();
-        return recover(proposal.as_ref()?, steps.len(), recover_by.at()).await;
+        extended.renew();
+        return recover(proposal.as_ref()?, steps.len(), extended.at()).await;
     }
     None
 }

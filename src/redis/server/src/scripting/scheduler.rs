@@ -19,6 +19,7 @@ use quorate_config::Consistency;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
 use quorate_node::deadline::Deadline;
+use quorate_node::limits::WORKER_EXTENSION_MAX;
 use quorate_node::{Attempted, OptimisticTxn, OptimisticWork};
 use quorate_primitives::key::Key;
 use quorate_primitives::task;
@@ -33,8 +34,8 @@ use super::thread_pool::{Owner, ThreadShare, WorkerError, WorkerPool};
 use super::{execute, forward};
 use crate::commit_order::{Message, Publication};
 use crate::limits::{
-    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_EXTENSION_MAX, SCRIPT_KEYS_MAX,
-    SCRIPT_RESULTS_BYTES_MAX, SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX,
+    READ_ONLY_RUNS_MAX, SCRIPT_BATCH_REPLY_BYTES_MAX, SCRIPT_KEYS_MAX, SCRIPT_RESULTS_BYTES_MAX,
+    SCRIPT_SHARED_KEYS_MAX, SCRIPT_SMALL_RESULT_BYTES_MAX,
 };
 use crate::shares::PermitShares;
 use crate::{command_table, commit_order};
@@ -335,20 +336,16 @@ impl ScriptScheduler {
         if Instant::now() >= deadline {
             return Err(timed_out().into());
         }
-        let commit_by = deadline + SCRIPT_EXTENSION_MAX;
         let batch = ScriptBatch {
             scheduler: self,
             node,
             jobs,
             contention,
-            commit_by,
             keys: jobs.iter().flat_map(|job| job.keys()).cloned().collect(),
             expiring_hashes: Vec::new(),
             runs: 0,
         };
-        let request_timeout = node.request_timeout();
-        let deadline = Deadline::new(deadline, request_timeout).capped(commit_by + request_timeout);
-        node.begin_optimistic(deadline).run(batch).await
+        node.begin_optimistic(Deadline::on_worker(deadline, node.request_timeout())).run(batch).await
     }
 }
 
@@ -358,8 +355,6 @@ struct ScriptBatch<'a> {
     node: &'a ClusterNode,
     jobs: &'a [Arc<ScriptJob>],
     contention: &'a mut Contention,
-    /// The latest time at which the commit may begin.
-    commit_by: Instant,
     /// The keys that the next attempt will probably access, and loads in one request.
     keys: Vec<Key>,
     expiring_hashes: Vec<Key>,
@@ -387,7 +382,8 @@ impl OptimisticWork for ScriptBatch<'_> {
         &mut self,
         optimistic: &mut OptimisticTxn<'_>,
     ) -> Result<Attempted<CommittedBatch>, BatchFailure> {
-        let Self { scheduler, node, jobs, commit_by, .. } = *self;
+        let Self { scheduler, node, jobs, .. } = *self;
+        let commit_by = optimistic.deadline.last_step_at();
         let is_first = optimistic.latches.is_none();
         if is_first && *self.contention == Contention::Conflicted && node.spans_groups(&self.keys) {
             self.keys.sort_unstable();
@@ -487,7 +483,7 @@ impl From<Value> for BatchFailure {
 }
 
 pub(super) fn deadline_exceeded() -> Error {
-    let seconds = SCRIPT_EXTENSION_MAX.as_secs();
+    let seconds = WORKER_EXTENSION_MAX.as_secs();
     let detail = format!(
         "the large result was not transferred within --request-timeout plus {seconds} seconds; nothing was changed"
     );
