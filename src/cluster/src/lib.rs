@@ -28,6 +28,7 @@ mod placement;
 mod quotas;
 mod rebalance;
 mod reconcile;
+mod reconcile_failures;
 pub mod recovery;
 mod sentinel;
 mod settings;

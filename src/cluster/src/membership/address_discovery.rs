@@ -28,6 +28,7 @@ use crate::changes::Changes;
 use crate::limits::{
     ADDRESS_DISCOVERY_INTERVAL, ADDRESS_DISCOVERY_INTERVAL_MAX, ORPHAN_CHECK_AFTER, PROBE_TIMEOUT,
 };
+use crate::reconcile_failures::Failures;
 
 /// Discovered addresses that are not yet in the cluster metadata.
 #[derive(Debug, Default)]
@@ -187,7 +188,7 @@ impl AddressDiscovery {
 
     /// Writes this node's addresses to the metadata if they have changed. Also runs without a local copy of
     /// the metadata, because the meta leader would otherwise keep sending to the old address.
-    pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>) {
+    pub(crate) async fn publish_own_address(&self, metadata: Option<&ClusterMetadata>, failures: &Failures) {
         let current = |metadata: &ClusterMetadata| {
             metadata.nodes.get(&self.storage.id).is_none_or(|me| me.spec(self.storage.id) == self.me)
         };
@@ -210,7 +211,7 @@ impl AddressDiscovery {
         match is_published {
             Ok(true) => self.record_own_address(),
             Ok(false) => {}
-            Err(error) => tracing::debug!(%error, "failed to publish this node's addresses; will retry"),
+            Err(error) => failures.add("publishing this node's addresses", error),
         }
     }
 

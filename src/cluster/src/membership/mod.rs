@@ -24,7 +24,7 @@ use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::deadline::millis_until;
 use quorate_node::errors::{conflict, invalid_value, nothing_written, partly_applied};
-use quorate_node::limits::{ADMIN_RPC_TIMEOUT, LEADERSHIP_TRANSFER_TIMEOUT};
+use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
 use quorate_node::storage::Storage;
 use quorate_primitives::limits::REPLICAS_MAX;
@@ -41,6 +41,7 @@ use crate::limits::{
     OPERATION_POLL, PROMOTION_ATTEMPTS_MAX, TRANSFER_REPORT_INTERVAL, VIEW_TIMEOUT,
 };
 use crate::operations::Operations;
+use crate::reconcile_failures::Failures;
 
 impl GroupChange {
     /// Returns the node that is added or removed.
@@ -338,23 +339,23 @@ impl Membership {
 
     /// Updates the metadata where it disagrees with the Raft membership of a group that this node leads. This
     /// happens when a leader fails in the middle of a change.
-    pub(crate) async fn correct_replicas(&self, metadata: &ClusterMetadata) {
+    pub(crate) async fn correct_replicas(&self, metadata: &ClusterMetadata, failures: &Failures) {
         let wrong =
             self.storage.data_groups().filter(|group| group.leads() && corrected(metadata, group).is_some());
         join_all(wrong.map(async |group| {
-            let recorded = timeout(ADMIN_RPC_TIMEOUT, self.record_replicas(&group)).await;
-            tracing::debug!(group = group.id(), ?recorded, "replicas recorded");
+            let what = format!("recording the replicas of group {}", group.id());
+            failures.attempt(what, self.record_replicas(&group)).await;
         }))
         .await;
     }
 
     /// Removes the learners that an interrupted addition has left in the groups that this node leads. They
     /// would receive the log and keep a copy of the data forever.
-    pub(crate) async fn remove_abandoned_learners(&self, metadata: &ClusterMetadata) {
+    pub(crate) async fn remove_abandoned_learners(&self, metadata: &ClusterMetadata, failures: &Failures) {
         for group in self.storage.data_groups().filter(|group| group.leads()) {
             if abandoned_learner(metadata, &group).is_some() {
-                let removed = timeout(ADMIN_RPC_TIMEOUT, self.remove_abandoned_learner(&group)).await;
-                tracing::debug!(group = group.id(), ?removed, "abandoned learner checked");
+                let what = format!("removing an abandoned learner of group {}", group.id());
+                failures.attempt(what, self.remove_abandoned_learner(&group)).await;
             }
         }
     }

@@ -36,6 +36,7 @@ use crate::limits::{MIGRATION_LONG_STEPS_MAX, MIGRATION_RETRY_PAUSE, MIGRATION_T
 use crate::membership::{GroupLocks, Membership};
 use crate::migration::copy::MigratedSlots;
 use crate::operations::Operations;
+use crate::reconcile_failures::Failures;
 
 /// Migrates slots, and adds and removes groups.
 pub struct Migration {
@@ -234,7 +235,7 @@ impl Migration {
     }
 
     /// Corrects the slot table if a group that this node leads owns other slots than the table says.
-    pub(crate) async fn correct_table(&self, metadata: &ClusterMetadata) {
+    pub(crate) async fn correct_table(&self, metadata: &ClusterMetadata, failures: &Failures) {
         let table = metadata.table();
         let differs = |group: &Arc<Group>| {
             let map = group.map().read();
@@ -247,8 +248,8 @@ impl Migration {
             .data_groups()
             .filter(|group| group.leads() && metadata.groups.contains_key(&group.id()));
         for group in led.filter(differs).collect::<Vec<_>>() {
-            let recorded = tokio::time::timeout(ADMIN_RPC_TIMEOUT, self.record_slots(&group)).await;
-            tracing::debug!(group = group.id(), ?recorded, "slots recorded");
+            let what = format!("recording the slots of group {}", group.id());
+            failures.attempt(what, self.record_slots(&group)).await;
         }
     }
 

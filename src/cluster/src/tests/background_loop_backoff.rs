@@ -19,7 +19,7 @@ use crate::limits::RECONCILE_INTERVAL;
 /// The simulated time over which attempts are counted.
 const WHILE: Duration = Duration::from_secs(20);
 /// The log message of an attempt.
-const TRIED: &[u8] = b"node added to the meta group";
+const TRIED: &[u8] = b"adding a node to the meta group";
 
 /// Counts attempts to add a node, and panics in a task that makes too many, since it would stop simulated
 /// time.
