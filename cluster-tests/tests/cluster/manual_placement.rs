@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use hyper::Method;
-use quorate_api::types::{PlacementMode, RebalanceView};
+use quorate_api::types::{MoveKind, PlacementMode, RebalanceView};
 use quorate_checker::history::Outcome;
 use quorate_config::Config;
 use quorate_harness::cluster::{Cluster, Options};
@@ -42,7 +42,7 @@ async fn ensure_voters_stay(cluster: &Cluster, expected: &[u64]) -> anyhow::Resu
         let response = admin::call(at, Method::GET, "/v1/cluster/rebalance", Value::Null).await.ok()?;
         let plan: RebalanceView = response.parse().ok()?;
         let is_complete = !plan.paused && plan.settling.is_empty() && plan.leaderless.is_empty();
-        (is_complete && plan.next.iter().all(|next| next.kind == "lead")).then_some(())
+        (is_complete && plan.next.iter().all(|next| next.kind == MoveKind::Lead)).then_some(())
     })
     .await?;
     let group = admin::group(at, GROUP).await?.summary;

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::error::Error;
-use crate::health::{GroupHealth, HealthView, named};
+use crate::health::{GroupHealth, HealthState, HealthView, named};
 use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 pub use quorate_config::online::SettingView;
 use quorate_config::units::format_bytes;
@@ -166,6 +166,19 @@ pub struct Event {
     pub kind: String,
     /// A sentence that describes it.
     pub text: String,
+    /// The new health, in an event of the kind `health`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthChange>,
+}
+
+/// The health that a group or the cluster has from an event on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HealthChange {
+    /// The group, or `null` for the whole cluster.
+    pub group: Option<GroupId>,
+    /// Its state.
+    pub state: HealthState,
 }
 
 /// The settings in effect: the response to `GET /v1/cluster/config`.
@@ -434,12 +447,25 @@ pub struct LinkView {
     pub is_reachable: bool,
 }
 
+/// A failure detector's verdict on a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Liveness {
+    /// Heard from recently.
+    Alive,
+    /// Briefly silent.
+    Suspect,
+    /// Silent for long, or its connection was refused.
+    Down,
+}
+
 /// The liveness of a peer, as one node observes it from their traffic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LivenessView {
-    /// `alive`, `suspect` (briefly silent) or `down`.
-    pub state: String,
+    /// The verdict.
+    pub state: Liveness,
     /// A short explanation of the state.
     pub reason: String,
     /// How long the peer has been in this state, in ms.
@@ -630,15 +656,56 @@ pub enum OperationState {
     Failed,
 }
 
+/// What an operation does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum OperationKind {
+    /// Adds a voter to a group.
+    AddVoter,
+    /// Removes a voter from a group.
+    RemoveVoter,
+    /// Adds a learner to a group.
+    AddLearner,
+    /// Removes a learner from a group.
+    RemoveLearner,
+    /// Removes a node from all its groups and from the cluster.
+    RemoveNode,
+    /// Transfers leaderships so that the nodes lead similar numbers of groups.
+    SpreadLeaders,
+    /// Creates groups, and migrates slots to them.
+    AddGroups,
+    /// Migrates a group's slots to the others, and deletes it.
+    RemoveGroup,
+    /// Merges groups into one.
+    MergeGroups,
+    /// Migrates slots between groups.
+    MoveSlots,
+    /// Compares the replicas of each group.
+    Verify,
+    /// Takes a scheduled backup.
+    Backup,
+    /// Checks that a scheduled backup can be restored.
+    VerifyBackup,
+    /// A kind that only a newer version knows.
+    #[serde(other)]
+    Other,
+}
+
+impl fmt::Display for OperationKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
 /// A long-running operation: the response to `GET /v1/operations/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Operation {
     /// The operation id.
     pub id: String,
-    /// `add-voter`, `remove-voter`, `add-learner`, `remove-learner`, `remove-node`, `spread-leaders`,
-    /// `add-groups`, `remove-group`, `merge-groups`, `move-slots`, `verify`.
-    pub kind: String,
+    /// What the operation does.
+    pub kind: OperationKind,
     /// The group that the operation affects, if any.
     pub group: Option<GroupId>,
     /// The node that the operation affects, if any.
@@ -702,12 +769,35 @@ pub struct RebalanceView {
     pub leaderless: Vec<GroupId>,
 }
 
+/// The kind of a rebalancing move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum MoveKind {
+    /// Adds a voter to a group.
+    AddReplica,
+    /// Removes a voter from a group.
+    RemoveReplica,
+    /// Transfers a group's leadership.
+    Lead,
+    /// Migrates slots to a group.
+    MoveSlots,
+    /// Creates groups.
+    AddGroups,
+}
+
+impl fmt::Display for MoveKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
 /// A planned replica move, leadership transfer or slot migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct MoveView {
-    /// `add-replica`, `remove-replica`, `lead`, `move-slots` or `add-groups`.
-    pub kind: String,
+    /// What the move does.
+    pub kind: MoveKind,
     /// The group; for a slot migration, the destination group; for `add-groups`, a new group.
     pub group: GroupId,
     /// The node that gains or loses the replica, or becomes leader; absent for the other kinds.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::types::{Operation, OperationState};
+use quorate_api::types::{Operation, OperationKind, OperationState};
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operation, random_id};
@@ -124,7 +124,7 @@ impl Operations {
                 let found = metadata.operations.iter_mut().find(|operation| operation.id == id);
                 let operation = found.ok_or_else(|| unknown_operation(id))?;
                 if operation.state != OperationState::Running
-                    || !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())
+                    || !SLOT_MIGRATION_KINDS.contains(&operation.kind)
                 {
                     let detail = "only a running slot migration can be cancelled";
                     return Err(conflict(detail));
@@ -188,7 +188,7 @@ impl Operations {
             Err(error) => (OperationState::Failed, error.detail.clone()),
         };
         tracing::info!(
-            operation = operation.kind,
+            operation = %operation.kind,
             group = operation.group,
             node = operation.node,
             reason = operation.reason,
@@ -203,7 +203,12 @@ impl Operations {
 
     /// Creates an operation run by this process. Its id is prefixed with the run id, because timestamps
     /// cannot reliably show whether an operation predates a restart.
-    pub(crate) fn create(&self, kind: &str, group: Option<GroupId>, node: Option<NodeId>) -> Operation {
+    pub(crate) fn create(
+        &self,
+        kind: OperationKind,
+        group: Option<GroupId>,
+        node: Option<NodeId>,
+    ) -> Operation {
         let operation = new_operation(self.storage.id, kind, group, node);
         Operation { id: format!("{}{}", self.run_id, &operation.id[self.run_id.len()..]), ..operation }
     }

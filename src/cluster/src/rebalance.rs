@@ -10,7 +10,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_api::error::{Error, Result};
-use quorate_api::types::{MoveView, Operation, OperationState, RebalanceSettings, RebalanceView};
+use quorate_api::types::{
+    MoveKind, MoveView, Operation, OperationKind, OperationState, RebalanceSettings, RebalanceView,
+};
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::{conflict, invalid_value};
@@ -37,9 +39,7 @@ use crate::membership::{Membership, is_transient, unknown_node};
 use crate::migration::Migration;
 use crate::operations::Operations;
 use crate::placement::manual_changes::undoes_slot_move;
-use crate::placement::{
-    MetaGroup, Move, MoveKind, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime, groups_for,
-};
+use crate::placement::{MetaGroup, Move, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime, groups_for};
 
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
 const MORE_NODES: &str = "the cluster has grown, and needs more groups to give its nodes equal shares";
@@ -213,7 +213,7 @@ impl Rebalancer {
     async fn spread_slots(&self) -> Result<Operation> {
         tracing::info!(reason = UNEVEN_SLOTS, "move-slots");
         let reason = Some(UNEVEN_SLOTS.to_owned());
-        let operation = Operation { reason, ..self.operations.create("move-slots", None, None) };
+        let operation = Operation { reason, ..self.operations.create(OperationKind::MoveSlots, None, None) };
         let target = |metadata: &ClusterMetadata| metadata.rebalancing_target();
         self.migration.start_migration(operation, target).await
     }
@@ -250,7 +250,7 @@ impl Rebalancer {
                 nodes.map_or(metadata.groups_wanted, |nodes| groups_for(nodes, metadata.replication_factor));
             lacks_groups(metadata, placement, total).then(|| metadata.next_group_id())?
         };
-        Some(MoveView { kind: "add-groups".to_owned(), group, node: None, reason: MORE_NODES.to_owned() })
+        Some(MoveView { kind: MoveKind::AddGroups, group, node: None, reason: MORE_NODES.to_owned() })
     }
 
     async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
@@ -347,14 +347,14 @@ impl Rebalancer {
         let origin = ChangeOrigin::Rebalancer { reason: reason.clone(), voters, manual_voters };
         match self.membership.change_group_for(group, change, origin).await {
             Ok(started) => {
-                tracing::info!(group, node, reason, "{}", kind.name());
+                tracing::info!(group, node, reason, "{kind}");
                 let known = self.operations.wait(&started.id, Instant::now() + REBALANCE_INTERVAL).await;
                 return known.is_ok_and(|known| known.state == OperationState::Done);
             }
             // The group is in the middle of an election or a membership change, or the plan is stale.
             Err(error) if is_transient(&error) => {}
             Err(error) => {
-                let refused = self.operations.create(change.name(), Some(group), Some(node));
+                let refused = self.operations.create(change.kind(), Some(group), Some(node));
                 self.operations.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
             }
         }
@@ -370,7 +370,7 @@ impl Rebalancer {
         );
         let moved = join_all(moves.iter().map(|next| self.move_leader(next))).await;
         if moved.contains(&Ok(true)) {
-            let mut operation = self.operations.create("spread-leaders", None, None);
+            let mut operation = self.operations.create(OperationKind::SpreadLeaders, None, None);
             operation.reason = Some(reason);
             self.operations.finish(operation, Ok(())).await;
         }
@@ -385,7 +385,7 @@ impl Rebalancer {
         let view = self.admin.view_from_leader(group).await?;
         let is_close = view.replicas.iter().any(|replica| replica.node == to && replica.caught_up);
         if is_close {
-            tracing::info!(group, node = to, reason = next.reason, "{}", next.kind.name());
+            tracing::info!(group, node = to, reason = next.reason, "{}", next.kind);
             let request = AdminRequest::Transfer {
                 group,
                 to,
@@ -414,7 +414,7 @@ impl Rebalancer {
             reason: reason.to_owned(),
         });
         let views = promotions.chain(placement.plan()).map(|next| MoveView {
-            kind: next.kind.name().to_owned(),
+            kind: next.kind,
             group: next.group,
             node: Some(next.node),
             reason: next.reason,
@@ -600,7 +600,7 @@ fn lacks_groups(metadata: &ClusterMetadata, placement: &Placement, total: usize)
 fn may_add_groups(metadata: &ClusterMetadata, now_ms: u64) -> bool {
     metadata.running().next().is_none()
         && !metadata.slot_migration_paused
-        && !recent_failures(metadata, now_ms).any(|failed| failed.kind == "add-groups")
+        && !recent_failures(metadata, now_ms).any(|failed| failed.kind == OperationKind::AddGroups)
 }
 
 /// Returns a new group that lost a node, and with it its quorum, before it had all its replicas. It owns no
@@ -620,7 +620,7 @@ fn abandoned_group(metadata: &ClusterMetadata, placement: &Placement) -> Option<
 
 /// Returns the next replica move. During a slot migration, which can take hours, only repairs are made.
 fn next_replica(metadata: &ClusterMetadata, placement: &mut Placement, now_ms: u64) -> Option<Move> {
-    if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind.as_str())) {
+    if metadata.running().any(|operation| !SLOT_MIGRATION_KINDS.contains(&operation.kind)) {
         return None;
     }
     let mut stuck: BTreeSet<GroupId> =
@@ -651,7 +651,7 @@ fn slot_moves(metadata: &ClusterMetadata) -> Vec<MoveView> {
     let gets = |group| {
         let count = target.slots_of(group).without(&table.slots_of(group)).len();
         let reason = format!("{count} slots: {why}");
-        (count > 0).then(|| MoveView { kind: "move-slots".to_owned(), group, node: None, reason })
+        (count > 0).then_some(MoveView { kind: MoveKind::MoveSlots, group, node: None, reason })
     };
     groups.into_iter().filter_map(gets).collect()
 }
@@ -722,15 +722,20 @@ mod tests {
             assert_eq!(next_group(&running, NodeTrust::Stable), None, "{long}");
             assert_eq!(next_group(&running, NodeTrust::Lost), Some(1), "{long}");
         }
-        assert_eq!(next_group(&[new_operation(1, "add-voter", Some(2), Some(4))], NodeTrust::Lost), None);
+        assert_eq!(
+            next_group(&[new_operation(1, OperationKind::AddVoter, Some(2), Some(4))], NodeTrust::Lost),
+            None
+        );
     }
 
     #[test]
     fn groups_are_not_added_during_an_operation_or_after_a_failure_or_cancellation() {
         let mut metadata = bootstrap(3, 1).initial_metadata();
         assert!(may_add_groups(&metadata, 100_000));
-        let growth =
-            Operation { reason: Some(MORE_NODES.to_owned()), ..new_operation(1, "add-groups", None, None) };
+        let growth = Operation {
+            reason: Some(MORE_NODES.to_owned()),
+            ..new_operation(1, OperationKind::AddGroups, None, None)
+        };
         metadata.record(growth.clone());
         assert!(!may_add_groups(&metadata, 100_000));
         metadata.record(Operation {
@@ -770,7 +775,7 @@ mod tests {
             reason: Some(String::new()),
             error: Some(conflict("failed")),
             updated_ms,
-            ..new_operation(1, "add-voter", Some(1), Some(4))
+            ..new_operation(1, OperationKind::AddVoter, Some(1), Some(4))
         };
         assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
         assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
@@ -783,7 +788,7 @@ mod tests {
             reason: Some(String::new()),
             error: Some(Error::not_applied(kind, "failed")),
             updated_ms: 99_000,
-            ..new_operation(1, "add-voter", Some(1), Some(4))
+            ..new_operation(1, OperationKind::AddVoter, Some(1), Some(4))
         };
         assert_eq!(next_group(&[failed(ErrorKind::NoLeader)], NodeTrust::Lost), Some(1));
         // The leader was killed, or it was deposed after it had proposed the change.

@@ -22,6 +22,8 @@ pub enum ClientError {
         endpoint: String,
         /// Why the connection failed.
         detail: String,
+        /// Whether the node's certificate was the reason.
+        is_untrusted: bool,
     },
     /// The request was sent, but no valid response arrived.
     #[error("{endpoint}: {detail}")]

@@ -34,6 +34,9 @@ pub enum PeerError {
     /// No connection could be made, so no byte was sent.
     #[error("{0}")]
     Unreachable(String),
+    /// The node's certificate was not accepted, so no byte of the request was sent.
+    #[error("{0}")]
+    Untrusted(String),
     /// The request, or a part of it, may have arrived.
     #[error("{0}")]
     NoResponse(String),
@@ -74,6 +77,9 @@ impl PeerClient for HttpPeers {
         Box::pin(async {
             match response.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync())),
+                Err(error) if error.is_connect() && is_untrusted(&error) => {
+                    Err(PeerError::Untrusted(root_cause(&error)))
+                }
                 Err(error) if error.is_connect() => Err(PeerError::Unreachable(root_cause(&error))),
                 Err(error) => Err(PeerError::NoResponse(root_cause(&error))),
             }
@@ -90,6 +96,15 @@ fn tls_without_roots() -> Arc<ClientConfig> {
 }
 
 /// Returns the text of an error's innermost cause. hyper's own text hides the system's error.
+fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => is_untrusted(wrapped),
+        None if matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))) => true,
+        None => error.source().is_some_and(is_untrusted),
+    }
+}
+
 fn root_cause(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(cause) => root_cause(cause),

@@ -268,15 +268,18 @@ impl Client {
             .to_http(endpoint, time)
             .map_err(|error| AttemptError::Final(ClientError::Invalid(error.to_string())))?;
         built.headers_mut().extend(self.token.clone().map(|token| (header::AUTHORIZATION, token)));
+        let unreachable = |detail, is_untrusted| {
+            AttemptError::Retry(ClientError::Unreachable {
+                endpoint: endpoint.to_owned(),
+                detail,
+                is_untrusted,
+            })
+        };
         let lost = |detail| classify_no_response(request, endpoint, detail);
         let response = match timeout_at(deadline, self.peers.send(built)).await {
             Ok(Ok(response)) => response,
-            Ok(Err(PeerError::Unreachable(detail))) => {
-                return Err(AttemptError::Retry(ClientError::Unreachable {
-                    endpoint: endpoint.to_owned(),
-                    detail,
-                }));
-            }
+            Ok(Err(PeerError::Unreachable(detail))) => return Err(unreachable(detail, false)),
+            Ok(Err(PeerError::Untrusted(detail))) => return Err(unreachable(detail, true)),
             Ok(Err(PeerError::NoResponse(detail))) => return Err(lost(detail)),
             Err(_) => return Err(lost("timed out waiting for a response".to_owned())),
         };

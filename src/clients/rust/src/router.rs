@@ -63,7 +63,15 @@ struct Topology {
 struct TopologyNode {
     id: u64,
     http: String,
-    state: String,
+    state: NodeState,
+}
+
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+enum NodeState {
+    Down,
+    #[serde(other)]
+    Other,
 }
 
 #[derive(Debug, Deserialize)]
@@ -119,7 +127,7 @@ impl Router for SlotRouter {
         let scheme =
             self.seeds.first().and_then(|first| first.split_once("://")).map_or("http", |(scheme, _)| scheme);
         let mut nodes: Vec<&TopologyNode> =
-            topology.nodes.iter().filter(|node| node.state != "down").collect();
+            topology.nodes.iter().filter(|node| node.state != NodeState::Down).collect();
         nodes.sort_by_key(|node| Some(node.id) != leader);
         let mut endpoints: Vec<String> =
             nodes.iter().map(|node| format!("{scheme}://{}", node.http)).collect();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::stream;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::types::Operation;
+use quorate_api::types::{Operation, OperationKind};
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::limits::{BACKUP_RETRY_PAUSE, REQUEST_TIMEOUT_DEFAULT};
 use quorate_node::metadata::META_GROUP;
@@ -50,7 +50,7 @@ impl Backups {
                 pause = BACKUP_RETRY_PAUSE;
             }
             if let Some(error) = error {
-                let operation = self.operations.create("backup", None, None);
+                let operation = self.operations.create(OperationKind::Backup, None, None);
                 self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, error))).await;
             }
         }
@@ -70,7 +70,8 @@ impl Backups {
                 let detail =
                     one_line(&format!("the last full backup cannot be used, so a new one is taken: {error}"));
                 let reason = Some("the schedule checked its base".to_owned());
-                let operation = Operation { reason, ..self.operations.create("verify-backup", None, None) };
+                let operation =
+                    Operation { reason, ..self.operations.create(OperationKind::VerifyBackup, None, None) };
                 tracing::error!("{detail}");
                 self.operations.finish(operation, Err(Error::of_read(ErrorKind::Internal, detail))).await;
                 None

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::types::{ConsistencyView, Mismatch, Operation, ReplicaView, TransferPhase};
+use quorate_api::types::{ConsistencyView, Mismatch, Operation, OperationKind, ReplicaView, TransferPhase};
 use quorate_group::limits::whole_state_timeout;
 use quorate_group::{Batch, ReplicaDigests};
 use quorate_node::Node;
@@ -32,8 +32,6 @@ use crate::limits::{
     MISMATCH_SLOTS_MAX, VERIFY_APPLY_TIMEOUT, VERIFY_DUE_INTERVAL, VERIFY_POLL, VERIFY_RETRY_MAX,
 };
 use crate::operations::Operations;
-
-const OPERATION_KIND: &str = "verify";
 
 /// Compares the replicas of each group.
 pub struct ConsistencyChecks {
@@ -58,9 +56,11 @@ impl ConsistencyChecks {
     /// metadata keeps changing. The check is not started. If the outcome is unknown, the operation may be
     /// recorded nevertheless.
     pub async fn start(self: &Arc<Self>) -> Result<Operation> {
-        let new = self.operations.create(OPERATION_KIND, None, None);
+        let new = self.operations.create(OperationKind::Verify, None, None);
         let recorded = self.node.metadata_store().update(|metadata| {
-            if let Some(running) = metadata.running().find(|operation| operation.kind == OPERATION_KIND) {
+            if let Some(running) =
+                metadata.running().find(|operation| operation.kind == OperationKind::Verify)
+            {
                 return Ok(MetadataChange::Keep(running.clone()));
             }
             metadata.record(new.clone());

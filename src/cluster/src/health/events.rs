@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_api::health::{GroupHealth, HealthState, named};
-use quorate_api::types::{ClusterView, Event, Operation, OperationState, TransferPhase};
+use quorate_api::types::{
+    ClusterView, Event, HealthChange, Operation, OperationKind, OperationState, TransferPhase,
+};
 use quorate_config::online::EVICTION_POLICY;
 use quorate_group::Group;
 use quorate_node::catalog::namespaces::display_name;
@@ -150,9 +152,9 @@ impl Events {
             let mut events = Vec::new();
             for group in groups {
                 let GroupHealth { state, reason, .. } = group.health.unwrap_or_default();
-                events.extend(self.new_verdict(&format!("Group {} is ", group.id), state, &reason));
+                events.extend(self.new_verdict(Some(group.id), state, &reason));
             }
-            events.extend(self.new_verdict("The cluster is ", health.state, &health.reasons.join("; ")));
+            events.extend(self.new_verdict(None, health.state, &health.reasons.join("; ")));
             self.publish(events).await;
             if health.state == HealthState::Available {
                 let news = async {
@@ -173,19 +175,21 @@ impl Events {
 
     /// Returns the event for a verdict, unless the last one about its subject says the same. That one may
     /// come from an earlier reporter.
-    fn new_verdict(&self, subject: &str, state: HealthState, reason: &str) -> Option<Event> {
+    fn new_verdict(&self, group: Option<GroupId>, state: HealthState, reason: &str) -> Option<Event> {
         let kept = self.kept.lock();
-        let last = kept.iter().rfind(|event| event.kind == "health" && event.text.starts_with(subject));
-        let verdict = format!("{subject}{}", state.name());
-        if last.map_or(state == HealthState::Available, |last| last.text.starts_with(&verdict)) {
+        let last = kept.iter().rfind(|event| event.health.is_some_and(|health| health.group == group));
+        if state == last.and_then(|last| last.health).map_or(HealthState::Available, |health| health.state) {
             return None;
         }
+        let subject = group.map_or("The cluster".to_owned(), |group| format!("Group {group}"));
+        let verdict = format!("{subject} is {}", state.name());
         Some(Event {
             // The clock of that reporter may be ahead.
             at_ms: wall_ms().max(last.map_or(0, |last| last.at_ms + 1)),
             node: self.storage.id,
             kind: "health".to_owned(),
             text: if reason.is_empty() { format!("{verdict}.") } else { format!("{verdict}: {reason}.") },
+            health: Some(HealthChange { group, state }),
         })
     }
 
@@ -202,6 +206,7 @@ impl Events {
                     node: self.storage.id,
                     kind: fact.kind.to_owned(),
                     text,
+                    health: None,
                 });
             }
         };
@@ -372,7 +377,7 @@ fn describe(operation: &Operation) -> Option<String> {
     let node = operation.node.map(|node| format!(" of node {node}")).unwrap_or_default();
     let group = operation.group.map(|group| format!(" in group {group}")).unwrap_or_default();
     let what = match (operation.state, &operation.reason) {
-        _ if operation.kind == "spread-leaders" => return None,
+        _ if operation.kind == OperationKind::SpreadLeaders => return None,
         (OperationState::Running, Some(reason)) => format!("has started: {reason}"),
         (OperationState::Running, None) => "has started".to_owned(),
         (OperationState::Done, _) => "is done".to_owned(),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_api::error::{Error, Result};
 use quorate_api::health::{FailureTolerance, GroupHealth, HealthView, named};
+use quorate_api::types::Liveness;
 use quorate_api::types::*;
 use quorate_config::namespace::EvictionPolicy;
 use quorate_group::limits::CAUGHT_UP_LAG;
@@ -556,7 +557,11 @@ impl Status {
 
 fn seen(health: Health) -> LivenessView {
     LivenessView {
-        state: health.state.name().into(),
+        state: match health.state {
+            PeerState::Alive => Liveness::Alive,
+            PeerState::Suspect => Liveness::Suspect,
+            PeerState::Down => Liveness::Down,
+        },
         reason: health.evidence.reason().into(),
         for_ms: health.time_in_state().as_millis() as u64,
     }

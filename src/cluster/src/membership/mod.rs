@@ -18,7 +18,7 @@ use std::sync::Arc;
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::types::{NodeSpec, NodeState, NodeView, Operation, OperationState};
+use quorate_api::types::{NodeSpec, NodeState, NodeView, Operation, OperationKind, OperationState};
 use quorate_group::{ChangeError, Group};
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
@@ -54,12 +54,12 @@ impl GroupChange {
         }
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub(crate) fn kind(self) -> OperationKind {
         match self {
-            Self::AddVoter(_) => "add-voter",
-            Self::RemoveVoter(_) => "remove-voter",
-            Self::AddLearner(_) => "add-learner",
-            Self::RemoveLearner(_) => "remove-learner",
+            Self::AddVoter(_) => OperationKind::AddVoter,
+            Self::RemoveVoter(_) => OperationKind::RemoveVoter,
+            Self::AddLearner(_) => OperationKind::AddLearner,
+            Self::RemoveLearner(_) => OperationKind::RemoveLearner,
         }
     }
 
@@ -154,7 +154,7 @@ impl Membership {
         }
         let lock = self.lock(group).await?;
         let voters = replica.status().voters();
-        let mut operation = self.operations.create(change.name(), Some(group), Some(change.node()));
+        let mut operation = self.operations.create(change.kind(), Some(group), Some(change.node()));
         if let ChangeOrigin::Rebalancer { reason, voters: planned_from, .. } = &origin {
             if *planned_from != voters {
                 return Err(change_error(group, ChangeError::InProgress));
@@ -408,7 +408,7 @@ impl Membership {
         }
         let groups = self.data_groups_of(&metadata, node).await.into_iter().chain([META_GROUP]);
         try_join_all(groups.map(|group| self.check_removal(group, node))).await?;
-        let operation = self.operations.create("remove-node", None, Some(node));
+        let operation = self.operations.create(OperationKind::RemoveNode, None, Some(node));
         self.operations.record(operation.clone()).await?;
         let membership = self.clone();
         self.operations.spawn(&operation, async move { membership.remove_everywhere(node).await });

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_api::error::Result;
-use quorate_api::types::Operation;
+use quorate_api::types::{Operation, OperationKind};
 use quorate_group::Batch;
 use quorate_node::catalog::store::{MetadataChange, unknown_group};
 use quorate_node::errors::{conflict, invalid_value};
@@ -39,7 +39,7 @@ impl Migration {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
             return Err(invalid_value(detail));
         }
-        let operation = self.operations.create("add-groups", None, None);
+        let operation = self.operations.create(OperationKind::AddGroups, None, None);
         self.record_migration_start(&operation).await?;
         let migration = self.clone();
         let started = operation.clone();
@@ -64,8 +64,10 @@ impl Migration {
     /// Starts adding groups for the rebalancer until there are `total`, and migrating a share of the slots to
     /// each. If this is interrupted, the rebalancer's ordinary rules complete it.
     pub(crate) async fn grow_to(self: &Arc<Self>, total: usize, reason: String) -> Result<Operation> {
-        let operation =
-            Operation { reason: Some(reason), ..self.operations.create("add-groups", None, None) };
+        let operation = Operation {
+            reason: Some(reason),
+            ..self.operations.create(OperationKind::AddGroups, None, None)
+        };
         self.record_migration_start(&operation).await?;
         let migration = self.clone();
         let started = operation.clone();
@@ -209,7 +211,7 @@ impl Migration {
             ))
             .group(group));
         }
-        let operation = self.operations.create("remove-group", Some(group), None);
+        let operation = self.operations.create(OperationKind::RemoveGroup, Some(group), None);
         self.record_migration_start(&operation).await?;
         let migration = self.clone();
         let started = operation.clone();
@@ -238,7 +240,7 @@ impl Migration {
         }
         let table = metadata.table();
         let kept = metadata.groups.keys().copied().rev().max_by_key(|&group| table.slots_of(group).len());
-        let operation = self.operations.create("merge-groups", kept, None);
+        let operation = self.operations.create(OperationKind::MergeGroups, kept, None);
         self.record_migration_start(&operation).await?;
         let migration = self.clone();
         let started = operation.clone();

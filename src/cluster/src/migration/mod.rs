@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use copy::SlotCopier;
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::types::{Operation, Transfer, TransferPhase};
+use quorate_api::types::{Operation, OperationKind, Transfer, TransferPhase};
 use quorate_group::Group;
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
@@ -88,7 +88,7 @@ impl Migration {
             return Err(invalid_value(detail));
         }
         let slots: SlotSet = (span.0..=span.1).collect();
-        let operation = self.operations.create("move-slots", Some(to), None);
+        let operation = self.operations.create(OperationKind::MoveSlots, Some(to), None);
         self.start_migration(operation, move |metadata| metadata.table().with(&slots, to)).await
     }
 

@@ -27,6 +27,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_api::types::MoveKind;
 use quorate_primitives::limits::REPLICAS_MAX;
 use quorate_primitives::{GroupId, NodeId};
 
@@ -102,14 +103,6 @@ pub(crate) struct Placement {
     pub(crate) sentinel_master: Option<NodeId>,
 }
 
-/// The kind of a rebalancing move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum MoveKind {
-    AddReplica,
-    RemoveReplica,
-    Lead,
-}
-
 /// A move, and why it is made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Move {
@@ -124,16 +117,6 @@ struct Advice {
     kind: MoveKind,
     node: NodeId,
     reason: String,
-}
-
-impl MoveKind {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::AddReplica => "add-replica",
-            Self::RemoveReplica => "remove-replica",
-            Self::Lead => "lead",
-        }
-    }
 }
 
 impl Placement {
@@ -164,6 +147,8 @@ impl Placement {
             MoveKind::AddReplica => group.voters.extend([next.node]),
             MoveKind::RemoveReplica => group.voters.retain(|&voter| voter != next.node),
             MoveKind::Lead => group.leader = Some(next.node),
+            // Slots have no effect on the placement of replicas.
+            MoveKind::MoveSlots | MoveKind::AddGroups => {}
         }
         group.leader = group.leader.filter(|leader| group.voters.contains(leader));
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_api::error::Result;
-use quorate_api::types::{Operation, OperationState};
+use quorate_api::types::{Operation, OperationKind, OperationState};
 use quorate_config::read_consistency::Consistency;
 use quorate_node::metadata::new_operation;
 use quorate_node::{Read, ReadOk, Scope};
@@ -278,7 +278,7 @@ async fn add_groups_fails_without_enough_replicas() {
 async fn operation_fails_when_its_process_is_gone() {
     let cluster = TestCluster::start().await;
     for by in 1..=3 {
-        let before = new_operation(by, "move-slots", None, None);
+        let before = new_operation(by, OperationKind::MoveSlots, None, None);
         let node = cluster.at(by % 3 + 1);
         node.control.operations.record(before.clone()).await.unwrap();
         let finished = node.operations().wait(&before.id, Instant::now() + LONG).await.unwrap();

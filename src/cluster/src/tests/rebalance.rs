@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_api::error::ErrorKind;
-use quorate_api::types::{OperationState, RebalanceSettings};
+use quorate_api::types::{MoveKind, OperationKind, OperationState, RebalanceSettings};
 use quorate_config::Config;
 use quorate_node::catalog::store::MetadataChange;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP, new_operation};
@@ -43,7 +43,7 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
     let started = node.membership().change_group(1, GroupChange::AddLearner(4)).await.unwrap();
     let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done);
-    let moving = node.control.operations.create("move-slots", None, None);
+    let moving = node.control.operations.create(OperationKind::MoveSlots, None, None);
     node.control.operations.record(moving.clone()).await.unwrap();
     cluster.stop(2).await;
     let replaced =
@@ -114,7 +114,7 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
     let node = cluster.at(1);
     let wrong = |metadata: &mut ClusterMetadata| {
         metadata.groups.extend([(1, BTreeSet::from([1, 2])), (2, BTreeSet::from([1, 2, 3, 4]))]);
-        metadata.record(new_operation(1, "wrong", None, None));
+        metadata.record(new_operation(1, OperationKind::Other, None, None));
         Ok(MetadataChange::Write(()))
     };
     node.control.metadata.update(wrong).await.unwrap();
@@ -147,7 +147,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     let started = node.migration().move_slots((0, SLOTS - 1), 1).await.unwrap();
     node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     // This operation is never executed, so it cannot finish before it is cancelled.
-    let spread = node.control.operations.create("move-slots", None, None);
+    let spread = node.control.operations.create(OperationKind::MoveSlots, None, None);
     let begin = |metadata: &mut ClusterMetadata| {
         metadata.rebalances = true;
         Ok(MetadataChange::Write(metadata.begin_migration(&spread)))
@@ -158,7 +158,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     for group in 1..=3 {
         node.membership().transfer_leader(group, 1, Instant::now() + LONG).await.unwrap();
     }
-    until("leaders have spread", || metadata(node).operations[0].kind == "spread-leaders").await;
+    until("leaders have spread", || metadata(node).operations[0].kind == OperationKind::SpreadLeaders).await;
     assert_eq!(metadata(node).table().slots_of(1).len(), usize::from(SLOTS));
     let plan = node.rebalancer().status(None).await.unwrap().next;
     assert!(plan.last().unwrap().reason.contains("cancelled"), "{plan:?}");
@@ -238,6 +238,6 @@ async fn default_cluster_keeps_one_data_group_when_it_is_full() {
 
     let plan = node.rebalancer().status(None).await.unwrap();
     assert!(!plan.paused && plan.leaderless.is_empty(), "{plan:?}");
-    assert!(plan.next.iter().all(|planned| planned.kind == "lead"), "{plan:?}");
+    assert!(plan.next.iter().all(|planned| planned.kind == MoveKind::Lead), "{plan:?}");
     assert_eq!(node.data_groups(), [1]);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::error::{ErrorKind, Result};
-use quorate_api::types::OperationState;
+use quorate_api::types::{OperationKind, OperationState};
 use quorate_config::Config;
 use quorate_group::{Batch, ChangeError};
 use quorate_node::metadata::META_GROUP;
@@ -156,7 +156,10 @@ fn new_group_avoids_the_stuck_node() {
     let mut cluster = start(4, one_group);
     stick_disk(&mut cluster, 4);
     cluster.at(0, |node| async move {
-        node.control.operations.finish(node.control.operations.create("any", None, None), Ok(())).await;
+        node.control
+            .operations
+            .finish(node.control.operations.create(OperationKind::Other, None, None), Ok(()))
+            .await;
     });
     cluster.drive(2 * NOTICED_AFTER);
     cluster.at(0, |node| async move { node.migration().add_groups(1).await.unwrap() });

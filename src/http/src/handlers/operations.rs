@@ -125,7 +125,7 @@ mod tests {
         let operation = Operation {
             reason: None,
             id: "o1".into(),
-            kind: "add-voter".into(),
+            kind: quorate_api::types::OperationKind::AddVoter,
             group: Some(5),
             node: Some(4),
             by: Some(1),

@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::error::Result;
 use quorate_api::health::GroupHealth;
-use quorate_api::types::{ConsistencyView, GroupView, NodeSpec, Operation, OperationState, SlotRange};
+use quorate_api::types::{
+    ConsistencyView, GroupView, NodeSpec, Operation, OperationKind, OperationState, SlotRange,
+};
 use quorate_config::namespace::{
     EvictionPolicy, KeyspaceEventFlags, NamespaceCatalog, NamespaceSettings, ReplicationMode,
 };
@@ -31,9 +33,14 @@ use crate::metadata::backup_schedule::BackupSchedule;
 use crate::slot_ring::SlotTable;
 
 /// The kinds of operation that migrate slots. Only one may run at a time.
-pub const SLOT_MIGRATION_KINDS: [&str; 4] = ["move-slots", "add-groups", "remove-group", "merge-groups"];
+pub const SLOT_MIGRATION_KINDS: [OperationKind; 4] = [
+    OperationKind::MoveSlots,
+    OperationKind::AddGroups,
+    OperationKind::RemoveGroup,
+    OperationKind::MergeGroups,
+];
 
-const REPLICA_ADDITION_KINDS: [&str; 2] = ["add-voter", "add-learner"];
+const REPLICA_ADDITION_KINDS: [OperationKind; 2] = [OperationKind::AddVoter, OperationKind::AddLearner];
 
 /// The group that stores the cluster metadata, and no keys of clients.
 pub const META_GROUP: GroupId = 0;
@@ -441,7 +448,7 @@ impl ClusterMetadata {
 
     /// Returns whether a node may receive replicas: it is in the cluster and is not being removed.
     pub fn may_join_groups(&self, node: NodeId) -> bool {
-        self.nodes.contains_key(&node) && !self.has_running(&["remove-node"], node)
+        self.nodes.contains_key(&node) && !self.has_running(&[OperationKind::RemoveNode], node)
     }
 
     /// Returns the number of voters below which a group is degraded. A cluster that has only ever had one
@@ -477,7 +484,7 @@ impl ClusterMetadata {
             operation.group == Some(group)
                 && operation.node == Some(node)
                 && operation.state != OperationState::Done
-                && REPLICA_ADDITION_KINDS.contains(&operation.kind.as_str())
+                && REPLICA_ADDITION_KINDS.contains(&operation.kind)
         };
         group == META_GROUP
             || self.groups.get(&group).is_some_and(|nodes| nodes.contains(&node))
@@ -494,16 +501,15 @@ impl ClusterMetadata {
         self.resp_address(node).is_some() && self.may_join_groups(node) && !self.drained.contains(&node)
     }
 
-    fn has_running(&self, kinds: &[&str], node: NodeId) -> bool {
-        self.running()
-            .any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind.as_str()))
+    fn has_running(&self, kinds: &[OperationKind], node: NodeId) -> bool {
+        self.running().any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind))
     }
 
     /// Returns whether a replica is being added to a group. A new leader would send its snapshot from the
     /// start.
     pub fn is_adding_replica(&self, group: GroupId) -> bool {
         self.running().any(|operation| {
-            operation.group == Some(group) && REPLICA_ADDITION_KINDS.contains(&operation.kind.as_str())
+            operation.group == Some(group) && REPLICA_ADDITION_KINDS.contains(&operation.kind)
         })
     }
 
@@ -620,15 +626,15 @@ impl ClusterMetadata {
 
     /// Records a new slot migration. Returns `false` and changes nothing if one is running.
     pub fn begin_migration(&mut self, operation: &Operation) -> bool {
-        let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&&*known.kind));
+        let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&known.kind));
         if is_free {
             // A manually started migration lifts the suspension caused by an earlier cancellation.
             self.slot_migration_paused &= operation.reason.is_some();
-            if matches!(&*operation.kind, "add-groups" | "remove-group") {
+            if matches!(operation.kind, OperationKind::AddGroups | OperationKind::RemoveGroup) {
                 // An operator who adds or removes a group has chosen the number of groups.
                 self.adds_groups &= operation.reason.is_some();
             }
-            if operation.kind == "merge-groups" {
+            if operation.kind == OperationKind::MergeGroups {
                 // Otherwise the groups would be added again at once, and none when the cluster grows back.
                 self.forget_size();
             }
@@ -678,11 +684,16 @@ impl ClusterMetadata {
 }
 
 /// Returns the record of an admin operation that node `by` starts now.
-pub fn new_operation(by: NodeId, kind: &str, group: Option<GroupId>, node: Option<NodeId>) -> Operation {
+pub fn new_operation(
+    by: NodeId,
+    kind: OperationKind,
+    group: Option<GroupId>,
+    node: Option<NodeId>,
+) -> Operation {
     let now_ms = wall_ms();
     Operation {
         id: random_id(),
-        kind: kind.to_owned(),
+        kind,
         group,
         node,
         by: Some(by),
@@ -737,10 +748,10 @@ mod tests {
     #[test]
     fn node_removal_and_replica_addition_exclude_each_other() {
         let mut metadata = bootstrap(3, 1).initial_metadata();
-        let mut removal = new_operation(1, "remove-node", None, Some(2));
+        let mut removal = new_operation(1, OperationKind::RemoveNode, None, Some(2));
         metadata.record(removal.clone());
         assert!(!metadata.may_join_groups(2) && metadata.may_join_groups(3) && !metadata.may_join_groups(9));
-        let mut addition = new_operation(1, "add-voter", Some(1), Some(2));
+        let mut addition = new_operation(1, OperationKind::AddVoter, Some(1), Some(2));
         metadata.record(addition.clone());
         assert!(!metadata.remove_node(2) && metadata.nodes.contains_key(&2));
         addition.state = OperationState::Done;
@@ -772,7 +783,7 @@ mod tests {
         assert_eq!(size_after(|metadata| assert!(metadata.remove_node(6))), (6, 2));
         assert_eq!(size_after(|metadata| metadata.set_adds_groups(true)), (6, 2));
         let merged = size_after(|metadata| {
-            assert!(metadata.begin_migration(&new_operation(1, "merge-groups", None, None)));
+            assert!(metadata.begin_migration(&new_operation(1, OperationKind::MergeGroups, None, None)));
         });
         let automatic_again = size_after(|metadata| {
             metadata.set_adds_groups(false);
@@ -790,21 +801,27 @@ mod tests {
         let mut metadata = plan.initial_metadata();
         assert_eq!(metadata.sentinel_master, Some(2));
         metadata.drained.insert(2);
-        metadata.record(new_operation(1, "remove-node", None, Some(3)));
+        metadata.record(new_operation(1, OperationKind::RemoveNode, None, Some(3)));
         let eligible = [1, 2, 3, 4, 5].map(|node| metadata.may_be_sentinel_master(node));
         assert_eq!(eligible, [false, false, false, true, false]);
     }
 
     #[test]
     fn only_an_operators_change_fixes_the_number_of_groups() {
-        let stays_automatic = |kind: &str, reason: Option<&str>| {
+        let stays_automatic = |kind: OperationKind, reason: Option<&str>| {
             let mut metadata = bootstrap(3, 2).initial_metadata();
             let reason = reason.map(str::to_owned);
             assert!(metadata.begin_migration(&Operation { reason, ..new_operation(1, kind, None, None) }));
             metadata.adds_groups
         };
-        assert!(stays_automatic("add-groups", Some("more nodes")) && stays_automatic("move-slots", None));
-        assert!(!stays_automatic("add-groups", None) && !stays_automatic("remove-group", None));
+        assert!(
+            stays_automatic(OperationKind::AddGroups, Some("more nodes"))
+                && stays_automatic(OperationKind::MoveSlots, None)
+        );
+        assert!(
+            !stays_automatic(OperationKind::AddGroups, None)
+                && !stays_automatic(OperationKind::RemoveGroup, None)
+        );
     }
 
     #[test]
@@ -819,7 +836,7 @@ mod tests {
     #[test]
     fn abandoned_operation_fails_once() {
         let mut metadata = bootstrap(3, 3).initial_metadata();
-        let running = new_operation(1, "add-voter", Some(1), Some(2));
+        let running = new_operation(1, OperationKind::AddVoter, Some(1), Some(2));
         metadata.record(running.clone());
         assert!(!metadata.fail_abandoned(&["another".into()]), "nothing was changed");
         assert!(metadata.fail_abandoned(std::slice::from_ref(&running.id)));
@@ -830,12 +847,12 @@ mod tests {
     #[test]
     fn running_operation_is_never_dropped_from_history() {
         let mut metadata = bootstrap(3, 3).initial_metadata();
-        let long = new_operation(1, "move-slots", None, None);
+        let long = new_operation(1, OperationKind::MoveSlots, None, None);
         metadata.record(long.clone());
         for _ in 0..2 * OPERATIONS_KEPT_MAX {
             metadata.record(Operation {
                 state: OperationState::Done,
-                ..new_operation(1, "add-voter", Some(1), Some(2))
+                ..new_operation(1, OperationKind::AddVoter, Some(1), Some(2))
             });
         }
         assert!(metadata.is_running(&long.id) && metadata.operations.len() == OPERATIONS_KEPT_MAX);

@@ -207,14 +207,11 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
         ClientError::NoResponse { .. } => {
             Failure::unavailable("No response", detail).suggest_command("status")
         }
-        ClientError::Unreachable { .. } => {
-            let hint = match detail.contains("certificate") {
-                true => {
-                    "--ca-file must name the CA that signed the node's certificate, and that certificate must be valid for the endpoint's host"
-                }
-                false => {
-                    "start a node with `quorate serve`, or pass the HTTP address of a running node with --endpoint"
-                }
+        ClientError::Unreachable { is_untrusted, .. } => {
+            let hint = if is_untrusted {
+                "--ca-file must name the CA that signed the node's certificate, and that certificate must be valid for the endpoint's host"
+            } else {
+                "start a node with `quorate serve`, or pass the HTTP address of a running node with --endpoint"
             };
             Failure::unavailable(UNREACHABLE, detail).hint(hint)
         }

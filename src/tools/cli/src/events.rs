@@ -21,7 +21,7 @@ pub(crate) async fn run(mut session: ApiSession, args: EventsArgs) -> Result<(),
     events.truncate(args.limit);
     let mut table = Table::new(&["WHEN", "SEEN BY", "KIND", "EVENT"]);
     let now_ms = wall_ms();
-    for Event { at_ms, node, kind, text } in events.clone() {
+    for Event { at_ms, node, kind, text, .. } in events.clone() {
         table.row(vec![
             format!("{} s ago", now_ms.saturating_sub(at_ms) / 1000),
             node.to_string(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_api::types::{ClusterView, Operation, OperationState};
+use quorate_api::types::{ClusterView, Operation, OperationKind, OperationState};
 use quorate_cli_io::api_client::{CliRequest, CliResponse};
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
@@ -85,7 +85,7 @@ fn listed(operations: &[Operation], now_ms: u64) -> String {
         let reason = operation.reason.clone().unwrap_or_else(|| "requested".to_owned());
         table.row(vec![
             operation.id.clone(),
-            operation.kind.clone(),
+            operation.kind.to_string(),
             format_optional(operation.group.map(u64::from)),
             format_optional(operation.node),
             format_optional(operation.by),
@@ -128,7 +128,7 @@ pub(crate) async fn run_quietly(
 /// A transfer may show none for a while, as when a replica loads a large snapshot. The server knows how long
 /// that may take, and ends the operation otherwise. So it is enough that the server keeps updating it.
 fn heartbeat(operation: &Operation) -> String {
-    let is_supervised = operation.transfer.is_some() || operation.kind == "verify";
+    let is_supervised = operation.transfer.is_some() || operation.kind == OperationKind::Verify;
     format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })
 }
 
@@ -172,8 +172,11 @@ async fn follow(
     let progress = Progress::start(session.output.format, phase, Unit::Slots);
     while operation.state == OperationState::Running {
         // An operation may wait for another one, such as the addition of a replica to a new group.
-        let (transfers, heartbeats) =
-            if operation.kind == "verify" { Default::default() } else { running_transfers(session).await };
+        let (transfers, heartbeats) = if operation.kind == OperationKind::Verify {
+            Default::default()
+        } else {
+            running_transfers(session).await
+        };
         if !wait.keep_waiting(&(heartbeat(&operation) + &heartbeats)) {
             break;
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorate_api::health::named;
-use quorate_api::types::{ClusterView, GroupSummary, MoveView, RebalanceView};
+use quorate_api::types::{ClusterView, GroupSummary, MoveKind, MoveView, RebalanceView};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::{Exit, Failure, Subject};
@@ -183,7 +183,7 @@ struct MoveTracker {
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PlannedMove {
-    kind: String,
+    kind: MoveKind,
     group: u32,
     node: Option<u64>,
 }
@@ -194,26 +194,26 @@ impl MoveTracker {
         let before = self.pending.len();
         self.pending.retain(|PlannedMove { kind, group: id, node }, slots| {
             let is_planned =
-                plan.iter().any(|next| (&next.kind, next.group, next.node) == (kind, *id, *node));
-            is_planned || !group_of(*id).is_some_and(|group| is_in_effect(kind, *node, *slots, group))
+                plan.iter().any(|next| (next.kind, next.group, next.node) == (*kind, *id, *node));
+            is_planned || !group_of(*id).is_some_and(|group| is_in_effect(*kind, *node, *slots, group))
         });
         self.completed += (before - self.pending.len()) as u64;
         for next in plan {
             if let Some(group) = group_of(next.group)
-                && !is_in_effect(&next.kind, next.node, group.slots, group)
+                && !is_in_effect(next.kind, next.node, group.slots, group)
             {
-                let planned = PlannedMove { kind: next.kind.clone(), group: next.group, node: next.node };
+                let planned = PlannedMove { kind: next.kind, group: next.group, node: next.node };
                 self.pending.entry(planned).or_insert(group.slots);
             }
         }
     }
 }
 
-fn is_in_effect(kind: &str, node: Option<u64>, slots_before: u32, group: &GroupSummary) -> bool {
+fn is_in_effect(kind: MoveKind, node: Option<u64>, slots_before: u32, group: &GroupSummary) -> bool {
     match (kind, node) {
-        ("add-replica", Some(node)) => group.voters.contains(&node),
-        ("remove-replica", Some(node)) => !group.voters.contains(&node),
-        ("lead", Some(node)) => group.leader == Some(node),
+        (MoveKind::AddReplica, Some(node)) => group.voters.contains(&node),
+        (MoveKind::RemoveReplica, Some(node)) => !group.voters.contains(&node),
+        (MoveKind::Lead, Some(node)) => group.leader == Some(node),
         _ => group.slots > slots_before,
     }
 }
@@ -251,7 +251,7 @@ fn render(view: &RebalanceView) -> String {
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
         table.row(vec![
-            next.kind.clone(),
+            next.kind.to_string(),
             next.group.to_string(),
             format_optional(next.node),
             next.reason.clone(),
@@ -288,7 +288,7 @@ mod tests {
         assert_eq!(render(&stuck), format!("{paused}\n{leaderless}\nNo moves are planned.\n"));
         assert_eq!(render(&view), format!("{paused}\nThe cluster is balanced.\n"));
         let reason = "leader load is 3.0 on node 1 and 0.0 on node 2".to_owned();
-        view.next.push(MoveView { kind: "lead".into(), group: 7, node: Some(2), reason });
+        view.next.push(MoveView { kind: MoveKind::Lead, group: 7, node: Some(2), reason });
         view.paused = false;
         let expected = "Automatic rebalancing is on.\nPlanned moves:\nMOVE  GROUP  NODE  REASON\n\
                         lead  7      2     leader load is 3.0 on node 1 and 0.0 on node 2\n";
@@ -297,12 +297,8 @@ mod tests {
 
     #[test]
     fn only_moves_that_took_effect_are_counted() {
-        let planned = |kind: &str, node| MoveView {
-            kind: kind.into(),
-            group: 1,
-            node: Some(node),
-            reason: String::new(),
-        };
+        let planned =
+            |kind: MoveKind, node| MoveView { kind, group: 1, node: Some(node), reason: String::new() };
         let groups = |voters: &[u64]| {
             [GroupSummary {
                 id: 1,
@@ -315,7 +311,7 @@ mod tests {
             }]
         };
         let mut moves = MoveTracker::default();
-        moves.observe(&[planned("add-replica", 4), planned("lead", 2)], &groups(&[1, 2, 3]));
+        moves.observe(&[planned(MoveKind::AddReplica, 4), planned(MoveKind::Lead, 2)], &groups(&[1, 2, 3]));
         moves.observe(&[], &groups(&[1, 2, 3]));
         assert_eq!(moves.completed, 0, "the plan only changed");
         for _ in 0..2 {

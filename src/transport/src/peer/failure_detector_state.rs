@@ -28,17 +28,6 @@ pub enum PeerState {
     Down,
 }
 
-impl PeerState {
-    /// Returns the name that users see.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Alive => "alive",
-            Self::Suspect => "suspect",
-            Self::Down => "down",
-        }
-    }
-}
-
 /// The evidence on which a peer's health state is based.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evidence {

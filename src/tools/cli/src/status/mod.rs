@@ -3,7 +3,7 @@
 mod watch;
 
 use quorate_api::health::{HealthState, HealthView, named};
-use quorate_api::types::{ClusterView, GroupSummary, NodeState, NodeView, ReplicaTransfer};
+use quorate_api::types::{ClusterView, GroupSummary, Liveness, NodeState, NodeView, ReplicaTransfer};
 use quorate_cli_io::api_client::CliRequest;
 use quorate_cli_io::command_context::ApiSession;
 use quorate_cli_io::error::Failure;
@@ -123,9 +123,6 @@ pub(crate) fn or_unknown<T>(value: Option<T>, render: impl FnOnce(T) -> String) 
     value.map(render).unwrap_or_default()
 }
 
-/// The liveness state of a node that has been briefly silent.
-const SUSPECT: &str = "suspect";
-
 /// Returns the STATE cell of a node. A divergence, a full disk or a repair takes precedence.
 fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
@@ -140,8 +137,8 @@ fn state(node: &NodeView) -> String {
 /// Returns `suspect` if the responding node has received nothing from this node for a moment, but does not
 /// consider it down yet.
 fn suspect_state(node: &NodeView) -> Option<&str> {
-    let suspect = node.seen.as_ref().filter(|seen| seen.state == SUSPECT)?;
-    (node.state == NodeState::Active).then_some(&suspect.state)
+    let is_suspect = node.seen.as_ref().is_some_and(|seen| seen.state == Liveness::Suspect);
+    (is_suspect && node.state == NodeState::Active).then_some("suspect")
 }
 
 fn groups(groups: &[GroupSummary]) -> String {
