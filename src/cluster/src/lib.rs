@@ -38,6 +38,8 @@ pub mod simulation;
 mod start;
 mod start_progress;
 mod starting;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,5 @@
-//! Test fixtures: a single-node cluster and scripted fake peers.
+//! Scripted fake peers, and the single node that talks to them.
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,23 +10,22 @@ use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_state::command::{Append, Command, Condition, Content, Expiry, Set};
 use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
-use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::ClusterNode;
 use crate::control_plane::ControlPlane;
+use crate::testing::TestCluster;
+pub(super) use crate::testing::any_local_addr;
 
 /// A group without a local replica.
 pub(super) const REMOTE_GROUP: GroupId = 77;
 /// An address with no listener.
 pub(super) const DEAD_ADDR: &str = "127.0.0.1:1";
-/// A timeout that only a failing test reaches.
-const LONG: Duration = Duration::from_secs(15);
 
 /// A single-node cluster.
 pub(super) struct SingleNode {
     pub(super) node: ClusterNode,
-    _dir: TempDir,
+    _cluster: TestCluster,
 }
 
 impl SingleNode {
@@ -36,27 +34,13 @@ impl SingleNode {
     }
 
     /// Starts the node with custom settings.
-    pub(super) async fn with(settings: impl FnOnce(&mut Config)) -> Self {
-        let dir = quorate_test_dir::tempdir().unwrap();
-        let mut config = Config {
-            id: 1,
-            data_dir: dir.path().to_owned(),
-            peer: any_local_addr(),
-            bootstrap_expect: 1,
-            groups: 3,
-            log_segment: 1 << 20,
-            rebalance: false,
-            ..Config::default()
-        };
-        settings(&mut config);
-        let node = ClusterNode::start(config, any_local_addr()).await.unwrap();
-        let single = Self { node, _dir: dir };
-        let deadline = Instant::now() + LONG;
-        while !single.node.status().ready().ready {
-            assert!(Instant::now() < deadline, "never ready: {:?}", single.node.status().ready());
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        single
+    pub(super) async fn with(settings: impl Fn(&mut Config)) -> Self {
+        let cluster = TestCluster::on_sled(1, |config| {
+            config.groups = 3;
+            settings(config);
+        })
+        .await;
+        Self { node: cluster.at(1).clone(), _cluster: cluster }
     }
 
     pub(super) fn control(&self) -> &Arc<ControlPlane> {
@@ -70,10 +54,6 @@ impl SingleNode {
             self.control().requests.router.cache_leader(REMOTE_GROUP, Some(node));
         }
     }
-}
-
-pub(super) fn any_local_addr() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, 0).into()
 }
 
 type Reply = Box<dyn FnMut(usize) -> Option<Bytes> + Send>;

@@ -1,9 +1,11 @@
-//! In-process test clusters. Each node has its own runtime, data directory and listeners, and can be stopped
-//! gracefully or killed as if by `kill -9`. Its snapshots stay in memory.
+//! The in-process cluster of `quorate_cluster::testing`, with both front ends. Each node has its own runtime,
+//! data directory and listeners, and can be stopped gracefully or killed as if by `kill -9`. Its snapshots
+//! stay in memory.
 
 use std::net::SocketAddr;
 
 use futures_util::FutureExt as _;
+use quorate_cluster::testing::{self, any_local_addr};
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_config::Config;
 use quorate_redis_server::{ListenerKind, Resp};
@@ -17,9 +19,6 @@ use tokio::task::JoinSet;
 
 use super::settings::{LOG_SEGMENT_BYTES, REQUEST_TIMEOUT_MS, data_groups};
 use super::{Client, eventually};
-
-/// Number of attempts to start a cluster, in case another process takes a reserved port.
-const ATTEMPTS: usize = 5;
 
 /// One running node.
 pub(crate) struct Server {
@@ -47,26 +46,20 @@ pub(crate) struct Cluster {
 
 /// Returns the configuration of a node that has no seeds and waits to be bootstrapped.
 pub(crate) fn fresh_config(id: u64) -> Config {
-    let resp = Some(loopback());
-    let resp_cluster = Some(loopback());
+    with_front_ends(testing::config(id))
+}
+
+fn with_front_ends(config: Config) -> Config {
     Config {
-        id,
-        peer: loopback(),
-        http: loopback(),
-        resp,
-        resp_cluster,
+        http: any_local_addr(),
+        resp: Some(any_local_addr()),
+        resp_cluster: Some(any_local_addr()),
         log_segment: LOG_SEGMENT_BYTES,
         request_timeout: REQUEST_TIMEOUT_MS,
         tracking_timeout: REQUEST_TIMEOUT_MS,
         script_timeout: Some(REQUEST_TIMEOUT_MS),
-        // Leaders stay where a test puts them.
-        rebalance: false,
-        ..Config::default()
+        ..config
     }
-}
-
-fn loopback() -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 0))
 }
 
 impl Server {
@@ -74,8 +67,9 @@ impl Server {
     pub(crate) async fn start(config: Config) -> anyhow::Result<Self> {
         let dir = quorate_test_dir::tempdir()?;
         let (http_listener, http) = bind(config.http).await?;
-        let (resp_listener, resp) = bind(config.resp.unwrap_or_else(loopback)).await?;
-        let (cluster_listener, resp_cluster) = bind(config.resp_cluster.unwrap_or_else(loopback)).await?;
+        let (resp_listener, resp) = bind(config.resp.unwrap_or_else(any_local_addr)).await?;
+        let (cluster_listener, resp_cluster) =
+            bind(config.resp_cluster.unwrap_or_else(any_local_addr)).await?;
         let data_dir = dir.path().to_owned();
         let config = Config { data_dir, resp: Some(resp), resp_cluster: Some(resp_cluster), ..config };
         let security = Security::load(&config)?;
@@ -194,36 +188,16 @@ impl Cluster {
 
     /// Starts a cluster of `nodes` nodes with a custom configuration.
     pub(crate) async fn of_with(nodes: u64, configure: impl Fn(&mut Config)) -> Self {
-        for _ in 1..ATTEMPTS {
-            if let Ok(cluster) = Self::try_start(nodes, &configure).await {
-                return cluster;
-            }
-        }
-        Self::try_start(nodes, &configure).await.unwrap()
-    }
-
-    async fn try_start(nodes: u64, configure: &impl Fn(&mut Config)) -> anyhow::Result<Self> {
-        let peers = reserve(nodes).await?;
-        let seeds: Vec<String> = peers.iter().map(SocketAddr::to_string).collect();
-        let mut cluster = Self { servers: Vec::new() };
-        for (id, peer) in (1..).zip(peers) {
-            let bootstrap_expect = seeds.len();
-            let seeds = seeds.clone();
-            let mut config =
-                Config { peer, seeds, bootstrap_expect, groups: data_groups(), ..fresh_config(id) };
+        let start = |config| {
+            let mut config = Config { groups: data_groups(), ..with_front_ends(config) };
             configure(&mut config);
-            match Server::start(config).await {
-                Ok(server) => cluster.servers.push(server),
-                Err(error) => {
-                    cluster.stop().await;
-                    return Err(error);
-                }
-            }
-        }
-        for server in &cluster.servers {
+            Server::start(config)
+        };
+        let servers = testing::form(nodes as usize, start).await;
+        for server in &servers {
             server.ready().await;
         }
-        Ok(cluster)
+        Self { servers }
     }
 
     /// Starts one more node, which joins through the first.
@@ -259,13 +233,4 @@ async fn bind(address: SocketAddr) -> anyhow::Result<(std::net::TcpListener, Soc
 /// Resolves once the servers are to stop.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stop| *stop).await;
-}
-
-/// Returns distinct free ports, by binding them all and then releasing them.
-async fn reserve(count: u64) -> std::io::Result<Vec<SocketAddr>> {
-    let mut bound = Vec::new();
-    for _ in 0..count {
-        bound.push(TcpListener::bind(loopback()).await?);
-    }
-    bound.iter().map(TcpListener::local_addr).collect()
 }

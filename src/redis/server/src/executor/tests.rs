@@ -5,33 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::task::Poll;
 
 use futures_util::future::join_all;
-use quorate_config::Config;
+use quorate_cluster::testing::TestCluster;
 
 use super::*;
 use crate::Resp;
 
 const CONNECTIONS: usize = 16;
 const REQUESTS: usize = 8;
-
-async fn start_node(data_dir: &std::path::Path) -> (ClusterNode, Resp) {
-    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let config = Config {
-        id: 1,
-        data_dir: data_dir.to_owned(),
-        peer: any_port,
-        bootstrap_expect: 1,
-        // On a busy machine requests become slow, and their entries in the slow log would be counted.
-        slow_log: 0,
-        ..Config::default()
-    };
-    let node = ClusterNode::start(config.clone(), any_port).await.unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !node.status().ready().ready {
-        assert!(Instant::now() < deadline, "never ready: {:?}", node.status().ready());
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-    (node.clone(), Resp::new(config, node))
-}
 
 /// Returns the allocations for each request that concurrent connections make in their own tasks.
 async fn allocations(shared: &RespShared, command: &'static str) -> usize {
@@ -65,8 +45,10 @@ async fn allocations(shared: &RespShared, command: &'static str) -> usize {
 /// An allocation and its release take about 100 instructions, which is almost 1 % of a `GET`.
 #[tokio::test]
 async fn request_makes_few_allocations() {
-    let dir = quorate_test_dir::tempdir().unwrap();
-    let (node, resp) = start_node(dir.path()).await;
+    // On a busy machine requests become slow, and their entries in the slow log would be counted.
+    let mut cluster = TestCluster::of(1, |config| config.slow_log = 0).await;
+    let node = cluster.at(1).clone();
+    let resp = Resp::new(cluster.config(1).clone(), node.clone());
     let budgets = [
         ("SET k v", 4),
         ("SET k v EX 600", 4),

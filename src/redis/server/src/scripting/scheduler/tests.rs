@@ -1,12 +1,11 @@
 //! Tests of the script scheduler on a real node: panics in worker threads, and the limit on keys.
 
-use std::net::SocketAddr;
 use std::sync::Weak;
 use std::time::Duration;
 
+use quorate_cluster::testing::TestCluster;
 use quorate_commands::plan::Plan;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
-use quorate_config::Config;
 use quorate_runtime::task_supervision;
 
 use super::*;
@@ -39,35 +38,13 @@ fn job_of(work: Vec<StepWork>) -> Arc<ScriptJob> {
     })
 }
 
-async fn start_node() -> (ClusterNode, tempfile::TempDir) {
-    let dir = quorate_test_dir::tempdir().unwrap();
-    let address = SocketAddr::from(([127, 0, 0, 1], 0));
-    let data_dir = dir.path().to_owned();
-    let config = Config {
-        id: 1,
-        peer: address,
-        data_dir,
-        bootstrap_expect: 1,
-        groups: 1,
-        log_segment: 4 << 20,
-        ..Config::default()
-    };
-    let node = ClusterNode::start(config, address).await.unwrap();
-    let ready = async {
-        while !node.status().ready().ready {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), ready).await.unwrap();
-    (node, dir)
-}
-
 /// A real `MULTI` of this size would exceed its time limit in a debug build. The key limit is the same for
 /// every job.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: many keys or requests"]
 async fn key_limit_applies_to_scripts_but_not_to_commands() {
-    let (node, _dir) = start_node().await;
+    let cluster = TestCluster::of(1, |config| config.log_segment = 4 << 20).await;
+    let node = cluster.at(1).clone();
     let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
     let keys: Vec<Bytes> = (0..70_000).map(|number| format!("k{number}").into()).collect();
     let command = |name: &str, key: &Bytes| {
@@ -89,7 +66,8 @@ async fn key_limit_applies_to_scripts_but_not_to_commands() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_panic_fails_one_request_and_is_counted() {
-    let (node, _dir) = start_node().await;
+    let cluster = TestCluster::of(1, |config| config.log_segment = 4 << 20).await;
+    let node = cluster.at(1).clone();
     let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
     let incr = quorate_commands::planners::find(b"incr").unwrap();
     let panics_before = task_supervision::panics();
