@@ -11,7 +11,6 @@ from .workloads import CONNECTIONS
 
 # The chart adds the workload that is worst for Quorate.
 CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
-CHART_LATENCIES = ("set_p50_ms", "get_p50_ms")
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
 # Room for a throughput and its multiple.
 SCALING_VALUE_WIDTH = 92
@@ -116,7 +115,9 @@ def source(record):
     rivals = ", ".join(
         f"{name} {header['versions'][name]}" for name in ("etcd", "Valkey") if name in header["versions"]
     )
-    return f"bench/compare on {header['date'][:10]} at {header['commit']}, {rivals}; {placement}."
+    builds = [version for name, version in header["versions"].items() if name.startswith("Quorate")]
+    profiles = " and ".join(dict.fromkeys(build.rpartition("profile ")[2] for build in builds))
+    return f"bench/compare on {header['date'][:10]} at {header['commit']}, {profiles} build, {rivals}; {placement}."
 
 
 def milliseconds(value):
@@ -148,17 +149,19 @@ def performance(record, profile):
     if not (systems := [system for system in tables.RATES.systems(record) if system != FSYNC]):
         return None
     rates = throughput_rows(record)
-    latencies = [row for row in tables.LATENCIES.measured_rows(record) if row.metric in CHART_LATENCIES]
+    latencies = tables.LATENCIES.measured_rows(record)
     chart = Chart(f"Throughput and latency of Quorate, etcd and Valkey, in the {profile} profile", systems)
     heading = f"Requests per second from {CONNECTIONS} connections (higher is better)"
     chart.section(heading, table_rows(record, tables.RATES, rates, systems, thousands))
-    heading = f"Median latency at {record.header['settings']['rate']:,} requests per second (lower is better)"
+    heading = f"Latency at {record.header['settings']['rate']:,} requests per second (lower is better)"
     chart.section(heading, table_rows(record, tables.LATENCIES, latencies, systems, milliseconds), shared_scale=True)
+    is_marked = any(tables.pause_mark(record, system, row) for system in systems for row in latencies)
     return chart.svg(
         [
             f"{profile.capitalize()} disk and network, with {tables.conditions(record, profile)}. "
             "Each throughput has its own scale.",
             "All but the single Valkey acknowledge a write when two servers have it on disk. etcd always uses gRPC.",
+            *([f"{tables.PAUSE_MARK} Pauses of the machine affected this percentile."] if is_marked else []),
             source(record),
         ]
     )

@@ -96,13 +96,15 @@ def is_scaling(record):
 
 
 def scaling_notes(record):
-    percent = record.header["settings"]["cpu_percent"]
-    return [
-        f"Each server is limited to {percent} % of a core. There are {CONNECTIONS} concurrent requests for each node. "
-        f"Writes expire after {scaling.TTL_MS} ms, except in etcd.",
-        "Quorate and etcd acknowledge a write when a majority has it on disk. Valkey Cluster does not wait for "
-        "its replicas, and needs a multiple of three nodes.",
+    settings = record.header["settings"]
+    notes = [
+        f"Each server is limited to {settings['cpu_percent']} % of a core. There are {CONNECTIONS} concurrent requests "
+        f"for each node. Writes expire after {scaling.TTL_MS} ms, except in etcd.",
+        "Quorate and etcd acknowledge a write when a majority has it on disk.",
     ]
+    if any(system.startswith("Valkey") for system in record.systems()):
+        notes[1] += " Valkey Cluster does not wait for its replicas, and needs a multiple of three nodes."
+    return notes
 
 
 def multiple(record, system, row):
