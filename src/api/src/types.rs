@@ -452,7 +452,7 @@ pub struct LinkView {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Liveness {
-    /// Heard from recently.
+    /// Responding.
     Alive,
     /// Briefly silent.
     Suspect,
