@@ -176,16 +176,15 @@ fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     }
 }
 
-/// Recognises a wrong scheme, port or CA by the error's text, which is all that the client library keeps.
+/// Recognises a wrong scheme or port by the text of hyper's or rustls's error. It only selects a hint.
 fn endpoint_mistake(message: &str) -> Option<&'static str> {
-    const HINTS: [(&str, &str); 4] = [
+    const HINTS: [(&str, &str); 3] = [
         ("InvalidContentType", "this port does not use TLS: use http:// in --endpoint"),
         ("this port speaks TLS", "this port uses TLS: use https:// in --endpoint, and pass --ca-file"),
         (
             "invalid HTTP version",
             "this is not the node's HTTP port (7070 by default); it may be a Redis port",
         ),
-        ("UnknownIssuer", "pass the CA that signed the node's certificate with --ca-file"),
     ];
     HINTS.into_iter().find(|(symptom, _)| message.contains(symptom)).map(|(_, hint)| hint)
 }
@@ -264,10 +263,14 @@ mod tests {
             ("received corrupt message of type InvalidContentType", "http://"),
             ("HTTP status 400: this port speaks TLS: use https://", "https://"),
             ("invalid HTTP version parsed", "HTTP port"),
-            ("invalid peer certificate: UnknownIssuer", "--ca-file"),
         ] {
             assert!(endpoint_mistake(message).unwrap().contains(remedy), "{message}");
         }
         assert_eq!(endpoint_mistake("Connection refused"), None);
+        for (is_untrusted, remedy) in [(true, "--ca-file"), (false, "quorate serve")] {
+            let error =
+                ClientError::Unreachable { endpoint: String::new(), detail: String::new(), is_untrusted };
+            assert!(format!("{:?}", read_failed(error)).contains(remedy), "{remedy}");
+        }
     }
 }
