@@ -98,8 +98,11 @@ pub(super) async fn send_statuses(shared: Arc<TransportShared>, event_loop: Runt
             context.event_loop.last_stall.record(context);
         }
         for (node, status) in shared.peers.send_statuses(context, is_stalled) {
-            for outbox in shared.outboxes(node, Lane::Liveness) {
-                outbox.send_status(status.clone());
+            // The liveness lane is never relayed, so the peer's control connection may be the only one.
+            for lane in [Lane::Liveness, Lane::Control] {
+                for outbox in shared.outboxes(node, lane) {
+                    outbox.send_status(status.clone());
+                }
             }
         }
     }

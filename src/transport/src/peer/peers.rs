@@ -128,7 +128,7 @@ impl Peers {
     }
 
     /// Applies the routes for the next interval, and sends the statuses that are due. Returns those that must
-    /// also be sent on the peer's own liveness connection.
+    /// also be sent on the connections that the peer has opened.
     pub(super) fn send_statuses(
         &self,
         context: &TransportContext,

@@ -81,3 +81,20 @@ async fn node_that_accepts_no_connections_serves_calls_over_its_own() {
     introduce(&one, 2, &two);
     await_route(&one, 2, Route::Direct).await;
 }
+
+/// Regression test for the simulator's seed 1798986960010 of the profile `liveness`. The request for a
+/// reverse connection can only travel on the relayed one that the other node has opened.
+#[tokio::test]
+#[ignore = "slow: waits for two changes of route"]
+async fn node_that_accepts_no_connections_serves_calls_through_a_relay() {
+    let one = start_probing(1, echo()).await;
+    let two = start_probing(2, echo()).await;
+    let relay = start_probing(3, echo()).await;
+    let _firewalls = (break_link(&one, 2).await, break_link(&two, 1).await, break_link(&relay, 1).await);
+    introduce(&one, 3, &relay);
+    introduce(&two, 3, &relay);
+    introduce(&relay, 2, &two);
+    await_route(&one, 2, Route::Relay(3)).await;
+    await_route(&two, 1, Route::Reverse).await;
+    assert_eq!(call(&two, 1, "hello").await, Ok(Bytes::from("hello")));
+}
