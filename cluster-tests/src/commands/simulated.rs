@@ -103,7 +103,10 @@ impl Mutants {
     /// Runs the mutants and returns whether each was caught within its seed limit.
     pub(crate) fn run(self, out: &mut impl Write) -> anyhow::Result<bool> {
         let Self { mutants, seeds, first, seconds, jobs } = self;
-        quorate_sim::mutants::MutationTest { mutants, seeds, first, seconds, jobs }.run(out)
+        let binary = std::env::current_exe()?;
+        let histories = tempfile::tempdir()?;
+        let keep = histories.path().to_owned();
+        quorate_sim::mutants::MutationTest { binary, keep, mutants, seeds, first, seconds, jobs }.run(out)
     }
 }
 

@@ -9,6 +9,7 @@ mod result_table;
 mod seed_search;
 
 use std::io::Write;
+use std::path::PathBuf;
 
 pub use cases::Case;
 use quorate_primitives::mutants;
@@ -17,7 +18,7 @@ pub use result_table::Row;
 pub use seed_search::{CaughtBy, SeedSearch, search_seeds};
 
 use crate::profiles::Profile;
-use crate::{Options, Violation};
+use crate::{Options, Violation, run_in_subprocess};
 
 /// The name of the control row, which has no mutant.
 const CONTROL: &str = "(none)";
@@ -25,6 +26,10 @@ const CONTROL: &str = "(none)";
 /// The parameters of a mutation test.
 #[derive(Debug, Clone)]
 pub struct MutationTest {
+    /// The `cluster-tests` executable, which runs each seed.
+    pub binary: PathBuf,
+    /// The directory for the histories of the seeds that fail.
+    pub keep: PathBuf,
     /// The mutants to run; all if empty.
     pub mutants: Vec<Mutant>,
     /// Maximum number of seeds per mutant. Defaults to the mutant's own limit.
@@ -73,7 +78,7 @@ impl MutationTest {
         let seeds_max = self.seeds.unwrap_or(case.seed_limit);
         let options = self.options(case.profile);
         let search = search_seeds(self.first, seeds_max, self.jobs, |seed| {
-            run_seed(Some(case.mutant), seed, &options)
+            self.run_seed(Some(case.mutant), seed, &options)
         });
         let number = case.mutant.number();
         let name = case.mutant.name();
@@ -86,17 +91,21 @@ impl MutationTest {
             let seeds =
                 rows.iter().filter(|row| row.profile == profile.name()).map(|row| row.search.seeds).max()?;
             let options = self.options(profile);
-            let search = search_seeds(self.first, seeds, self.jobs, |seed| run_seed(None, seed, &options));
+            let search =
+                search_seeds(self.first, seeds, self.jobs, |seed| self.run_seed(None, seed, &options));
             Some(Row { number: 0, name: CONTROL, profile: profile.name(), search, seed_limit: None })
         });
         used.collect()
     }
-}
 
-/// Simulates one seed and returns the kind of violation, if any.
-fn run_seed(mutant: Option<Mutant>, seed: u64, options: &Options) -> Option<CaughtBy> {
-    let outcome = mutants::with(mutant, || crate::run(seed, options));
-    outcome.violation.map(|violation| kind_of(&violation))
+    /// Simulates one seed and returns the kind of violation, if any. A seed that cannot be run counts as
+    /// stuck, which fails both a mutant and a control.
+    fn run_seed(&self, mutant: Option<Mutant>, seed: u64, options: &Options) -> Option<CaughtBy> {
+        match mutants::with(mutant, || run_in_subprocess(&self.binary, seed, options, &self.keep)) {
+            Ok(outcome) => outcome.violation.map(|violation| kind_of(&violation)),
+            Err(_) => Some("stuck".to_owned()),
+        }
+    }
 }
 
 /// The name of the violated invariant, or the history checker's first finding.

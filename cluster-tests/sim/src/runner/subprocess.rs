@@ -10,6 +10,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+#[cfg(feature = "mutants")]
+use quorate_primitives::mutants;
 
 use crate::outcome::{Options, Outcome, Violation};
 
@@ -19,7 +21,7 @@ const REAL_TIME_MAX: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(10);
 
 /// Simulates one seed by running `binary`, the `cluster-tests` executable. If it fails, its history is saved
-/// in `keep`.
+/// in `keep`. The subprocess has the seeded bug that is active on this thread.
 ///
 /// # Errors
 /// If the binary could not be run or its output could not be read.
@@ -35,6 +37,8 @@ pub fn run_in_subprocess(
     if let Some(seconds) = options.seconds {
         command.args(["--seconds", &seconds.to_string()]);
     }
+    #[cfg(feature = "mutants")]
+    command.env(mutants::ENV_VAR, mutants::current().map_or("", mutants::Mutant::name));
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("running {}", binary.display()))?;
     let started = Instant::now();
