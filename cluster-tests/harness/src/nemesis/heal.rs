@@ -86,10 +86,16 @@ async fn check_serving(cluster: &Cluster, keys: u64) -> anyhow::Result<()> {
 
 /// Waits until all replicas of every group hold the same state.
 pub(super) async fn replicas_agree(cluster: &Cluster) -> Result<(), Disagreement> {
-    for (group, members) in groups(cluster).await? {
+    let mut unchecked = groups(cluster).await?;
+    while let Some((group, members)) = unchecked.pop() {
         let Err(error) = admin::converged(cluster, group, &members).await else { continue };
         let at_same_index = differ_at_same_index(cluster, group, &members).await;
-        return Err(Disagreement { at_same_index, error });
+        // The rebalancer may have moved a replica meanwhile, and a former member has none.
+        let current = groups(cluster).await?.into_iter().find(|(id, now)| *id == group && *now != members);
+        match current {
+            Some(current) if !at_same_index => unchecked.push(current),
+            _ => return Err(Disagreement { at_same_index, error }),
+        }
     }
     Ok(())
 }
