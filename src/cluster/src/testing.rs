@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::fault_injection::FaultySnapshots;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -32,6 +33,10 @@ pub async fn form<N, F: Future<Output = anyhow::Result<N>>>(
     count: usize,
     start: impl Fn(Config) -> F,
 ) -> Vec<N> {
+    // A node that is dropped without a shutdown keeps files open, and one process runs hundreds of them. A
+    // server raises its limit in the same way.
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit is allowed");
     let mut failures = Vec::new();
     while failures.len() < ATTEMPTS {
         let peers = free_addresses(count).await;
