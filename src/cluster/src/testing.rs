@@ -9,11 +9,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_snapshots::fault_injection::FaultySnapshots;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -33,10 +33,6 @@ pub async fn form<N, F: Future<Output = anyhow::Result<N>>>(
     count: usize,
     start: impl Fn(Config) -> F,
 ) -> Vec<N> {
-    // A node that is dropped without a shutdown keeps files open, and one process runs hundreds of them. A
-    // server raises its limit in the same way.
-    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("the hard limit is allowed");
     let mut failures = Vec::new();
     while failures.len() < ATTEMPTS {
         let peers = free_addresses(count).await;
@@ -68,6 +64,14 @@ pub fn config(id: NodeId) -> Config {
         rebalance: false,
         ..Config::default()
     }
+}
+
+/// Breaks the reference cycles of a node that is not shut down, so that its files close when its runtime
+/// ends. One process runs hundreds of nodes, and a user's shell allows it 1,024 open files.
+pub fn release(node: &ClusterNode) {
+    node.detach_adapters();
+    // The transport drops its reference to the node before it waits for its tasks.
+    node.storage().transport.shutdown().now_or_never();
 }
 
 /// Nodes without listeners for clients, by default three.
@@ -211,6 +215,14 @@ impl TestCluster {
         };
         until("the group has a leader", || leading().is_some()).await;
         leading().expect("it had one just now")
+    }
+}
+
+impl Drop for TestCluster {
+    fn drop(&mut self) {
+        for node in self.nodes.iter().flatten() {
+            release(node);
+        }
     }
 }
 

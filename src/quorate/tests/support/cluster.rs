@@ -4,7 +4,6 @@
 
 use std::net::SocketAddr;
 
-use futures_util::FutureExt as _;
 use quorate_cluster::testing::{self, any_local_addr};
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_config::Config;
@@ -153,10 +152,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         if let Some(running) = self.running.take() {
             running.runtime.shutdown_background();
-            // The RESP server and the transport refer to the node. These cycles would keep its files open
-            // until all tests have ended. The transport drops its reference before it waits for its tasks.
-            self.node.detach_adapters();
-            self.node.storage().transport.shutdown().now_or_never();
+            testing::release(&self.node);
         }
     }
 }
