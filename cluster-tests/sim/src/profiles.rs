@@ -43,7 +43,7 @@ pub enum Profile {
     /// Cross-group commits whose coordinators crash or lose their replies, beside slot migrations and
     /// backups.
     Commits,
-    /// Continuous slot migrations, with leader changes.
+    /// Continuous slot migrations, with leader changes, slow links and pauses.
     Slots,
     /// Namespaces, their settings and the number of groups change while nodes are paused, cut off or slow.
     Namespaces,
@@ -329,9 +329,13 @@ impl Plan {
                 faults: vec![
                     Fault::MoveSlots,
                     Fault::MoveSlots,
+                    Fault::MoveSlots,
                     Fault::Transfer,
                     Fault::Snapshot,
                     Fault::Kill,
+                    // These prolong a cut-over, until the source's resolver finds it overdue.
+                    Fault::SlowLink,
+                    Fault::Pause,
                 ],
                 fault_interval_ns: 200 * MS,
                 ..calm
