@@ -14,7 +14,7 @@ pub(crate) struct ActiveSegment {
     pub(crate) segment_id: SegmentId,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) offset: u64,
-    size: u64,
+    pub(crate) size: u64,
     /// The number of batches that this process wrote to the segment, and the first one's offset.
     batches: u64,
     start_offset: u64,

@@ -43,12 +43,18 @@ pub enum WalError {
         /// A description of the corruption, with the affected groups if their records are still readable.
         what: Cow<'static, str>,
     },
-    /// A segment between two others is missing.
+    /// A segment that the log needs is missing.
     #[error("log segment {file} is missing")]
     MissingSegment {
         /// The name of the missing segment file.
         file: String,
     },
+    /// The log has segments but no end record, so a lost end could go unnoticed.
+    #[error(
+        "the log's end record (an empty file named *.end) is missing, so the log may be incomplete; if this \
+         directory is a copy, copy it again from the stopped node, including empty files"
+    )]
+    MissingEndRecord,
     /// All batches are valid, but a group's log has a gap.
     #[error("group {group}: entry {index} is missing from the log")]
     Hole {

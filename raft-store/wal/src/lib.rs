@@ -18,6 +18,8 @@
 //! - Corruption that a crash cannot explain is never served: opening fails with the file name and offset.
 //!   Only corruption of the last batch is indistinguishable from a torn write, so the log appends an empty
 //!   batch (a seal) when it is idle for a second or closed.
+//! - Opening also fails if the log has less than its end record states. That record is updated when the log
+//!   is opened, idle or closed, and when a segment begins or is removed.
 //! - A full disk is not a failure. The log reports it ([`SharedLog::full`]) and keeps writing into
 //!   preallocated space. When that runs out, callers wait, and writing resumes automatically once space is
 //!   free. Votes, truncations and purges have reserved space.
@@ -38,6 +40,7 @@ mod compaction;
 mod deferred_sync;
 mod disk;
 mod disk_full;
+mod end_record;
 mod entry_positions;
 mod error;
 mod frame;

@@ -76,8 +76,8 @@ impl SharedLog {
     /// - [`WalError::Locked`] if another process has the log open.
     /// - [`WalError::Io`] if a file cannot be read or written.
     /// - [`WalError::UnknownVersion`] if a segment has another format.
-    /// - [`WalError::Corrupt`], [`WalError::MissingSegment`] or [`WalError::Hole`] if the log is damaged in a
-    ///   way that a crash cannot explain.
+    /// - [`WalError::Corrupt`], [`WalError::MissingSegment`], [`WalError::MissingEndRecord`] or
+    ///   [`WalError::Hole`] if the log is damaged in a way that a crash cannot explain.
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self, WalError> {
         Self::open_with(dir, options, &|_, _| ())
     }

@@ -9,6 +9,10 @@
 //! Batches written after a deferred sync are the exception, and their headers are marked. They prove nothing
 //! about earlier batches, and any subset of them may survive a crash. Those beyond the end of the log are
 //! erased, so that a later recovery cannot mistake them for a continuation.
+//!
+//! A log that has lost its end looks like one that crashed earlier, so recovery also compares the log with
+//! its [`EndRecord`]. All checks come before the first change to a segment or to that record, so a log that
+//! is refused once is refused again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +22,7 @@ use quorate_primitives::{GroupId, mutant};
 
 use crate::deferred_sync::Boot;
 use crate::disk::{Disk, DiskFile};
+use crate::end_record::EndRecord;
 use crate::error::WalError;
 use crate::frame::{
     BATCH_HEADER_BYTES, HEADER_BYTES, LogFrame, SegmentId, check_header, next_batch_header,
@@ -56,6 +61,8 @@ pub(crate) struct Recovered {
     /// The names of files that can be recycled as segments.
     pub(crate) spares: Vec<String>,
     pub(crate) boot: Boot,
+    /// The end record that is on disk.
+    pub(crate) end_record: EndRecord,
 }
 
 /// Reads the log in `disk`. Creates the first segment if the directory is empty.
@@ -66,10 +73,15 @@ pub(crate) fn recover(
 ) -> Result<Recovered, WalError> {
     let names = disk.list().map_err(WalError::io("the log directory"))?;
     let boot = Boot::current(options.boot_id, &names);
+    let mut end_records = EndRecord::all_in(&names);
+    let end_record = end_records.pop();
     let (segments, spares) = classify_files(disk, names)?;
+
+    end_record.unwrap_or_default().check_segments(&segments)?;
     let Some(&oldest) = segments.first() else {
         return create_empty(disk, spares, boot, options);
     };
+
     let mut files = BTreeMap::new();
     for segment in segments {
         let name = segment_name(segment);
@@ -78,11 +90,24 @@ pub(crate) fn recover(
     let mut scan = SegmentScan::new(oldest);
     read_all(&files, progress, |segment, window| scan.scan_segment(segment, window))?;
     scan.finish()?;
+
     let active = scan.segment_id.segment;
     let active_bytes = files.get(&active).map_or(Ok(0), |file| file.size());
     let active_bytes = active_bytes.map_err(WalError::io(&segment_name(active)))?;
+    let mut end_record = end_record.ok_or(WalError::MissingEndRecord)?;
+    scan.check_end(end_record, active_bytes)?;
+
+    for outdated in end_records {
+        outdated.remove(disk).map_err(WalError::io("the log directory"))?;
+    }
     let next_bytes = next_segment_bytes(active_bytes, options.segment_bytes);
     let prepared = truncate_tail(disk, &scan, &mut files, next_bytes)?;
+
+    // Every recovered batch is durable now, and the node may act on it, so the record must include it.
+    let batch = scan.next_batch - 1;
+    let end = EndRecord { batch, oldest_segment: oldest, active_segment: active, active_bytes };
+    end_record.advance_durably(disk, end).map_err(WalError::io("the log directory"))?;
+
     let SegmentScan { index, segment_id, offset, next_batch, last, .. } = scan;
     let sealed = last.is_some_and(|(from, to)| to - from == BATCH_HEADER_BYTES);
     Ok(Recovered {
@@ -96,6 +121,7 @@ pub(crate) fn recover(
         prepared,
         spares,
         boot,
+        end_record,
     })
 }
 
@@ -108,10 +134,24 @@ fn create_empty(
     for spare in spares {
         disk.remove(&spare).map_err(WalError::io(&spare))?;
     }
+
+    // The end record is created first, so that a crash never leaves a segment without one.
+    let mut end_record = EndRecord::default();
+    end_record.create(disk).and_then(|()| disk.sync_dir()).map_err(WalError::io("the log directory"))?;
+
     let segment_id = SegmentId { salt: options.salt, segment: FIRST_SEGMENT };
     let bytes = next_segment_bytes(0, options.segment_bytes);
     let file = segment::create(disk, segment_id, bytes, segment::ZeroFill::Written)
         .map_err(WalError::io(&segment_name(FIRST_SEGMENT)))?;
+
+    let end = EndRecord {
+        batch: 0,
+        oldest_segment: FIRST_SEGMENT,
+        active_segment: FIRST_SEGMENT,
+        active_bytes: bytes,
+    };
+    end_record.advance_durably(disk, end).map_err(WalError::io("the log directory"))?;
+
     Ok(Recovered {
         index: Index::default(),
         files: BTreeMap::from([(FIRST_SEGMENT, file)]),
@@ -123,6 +163,7 @@ fn create_empty(
         prepared: None,
         spares: Vec::new(),
         boot,
+        end_record,
     })
 }
 
@@ -305,6 +346,36 @@ impl SegmentScan {
             return Err(corrupt(self.oldest, HEADER_BYTES, "the oldest segment has no valid batch"));
         }
         self.index.check()
+    }
+
+    /// Checks that the log reaches as far as `record` states. `active_bytes` is the size of the segment in
+    /// which the scan has ended.
+    fn check_end(&self, record: EndRecord, active_bytes: u64) -> Result<(), WalError> {
+        let segment = record.active_segment;
+        let ends_in_segment = self.segment_id.segment == segment;
+        let offset = if ends_in_segment { self.offset } else { HEADER_BYTES };
+
+        let last_batch = self.next_batch - 1;
+        if last_batch < record.batch {
+            let what = format!(
+                "the log has lost its end: it stops after batch {last_batch}, but batch {} was durable",
+                record.batch
+            );
+            return Err(corrupt(segment, offset, what));
+        }
+
+        // After a crash, the record does not count the latest batches. A shortened file has lost none of them
+        // only if unused space still follows its last batch.
+        let has_unused_space = self.broken.is_none() && (offset + BATCH_HEADER_BYTES) as u64 <= active_bytes;
+        if ends_in_segment && active_bytes < record.active_bytes && !has_unused_space {
+            let what = format!(
+                "the log has lost its end: the file was shortened from {} to {active_bytes} bytes",
+                record.active_bytes
+            );
+            return Err(corrupt(segment, offset, what));
+        }
+
+        Ok(())
     }
 
     fn corruption_at(&self, segment: u64, offset: usize, what: &str) -> WalError {

@@ -16,6 +16,7 @@ use quorate_primitives::{GroupId, mutant};
 use crate::active_segment::ActiveSegment;
 use crate::compaction::{Cursor, Relocation};
 use crate::disk::{Disk, DiskFile};
+use crate::end_record::EndRecord;
 use crate::error::io_context;
 use crate::frame::{ALIGN, BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, segment_name};
 use crate::operation::{LogChange, LogOperation};
@@ -24,7 +25,7 @@ use crate::preallocate::SegmentSource;
 use crate::read::EntryLocation;
 use crate::record::{Effect, LogBatch, LogEntry, RECORD_BYTES_MAX};
 use crate::recover::Recovered;
-use crate::segment::ZeroFill;
+use crate::segment::{Retired, ZeroFill};
 use crate::state::{Completions, WalState};
 use crate::stats::BatchStats;
 use crate::{compaction, disk_full, frame};
@@ -53,6 +54,10 @@ pub(crate) struct Writer {
     compacting: bool,
     /// The log is shrinking while it has segments below this number.
     obsolete_below: u64,
+    /// The end record that is on disk.
+    end_record: EndRecord,
+    /// The obsolete segments that must stay until the end record no longer includes them.
+    retired: Vec<Retired>,
     buffer: Vec<u8>,
 }
 
@@ -63,7 +68,8 @@ impl Writer {
         source: Box<dyn SegmentSource>,
         options: WalOptions,
     ) -> io::Result<(Self, WalState)> {
-        let Recovered { index, files, segment_id, offset, next_batch, sealed, boot, .. } = recovered;
+        let Recovered { index, files, segment_id, offset, next_batch, sealed, boot, end_record, .. } =
+            recovered;
         let file = files.get(&segment_id.segment).cloned().ok_or(io::ErrorKind::NotFound)?;
         let head = ActiveSegment::new(segment_id, file, offset, ZeroFill::Written)?;
         let moved = Cursor::default();
@@ -81,6 +87,8 @@ impl Writer {
             compaction_cursor: moved,
             compacting: false,
             obsolete_below: 0,
+            end_record,
+            retired: Vec::new(),
             buffer,
         };
         Ok((writer, WalState::new(index, files, boot)?))
@@ -179,6 +187,10 @@ impl Writer {
             if !operations.is_empty() {
                 self.write_batch(memory, &[], operations, None)?;
             }
+            // A full disk may have prevented the update that releases these segments.
+            if !self.retired.is_empty() {
+                self.record_end(memory)?;
+            }
             if memory.lock().waiting.is_urgent() {
                 self.source.overdraw();
             }
@@ -248,19 +260,56 @@ impl Writer {
         let relocated = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
         let (effects, bytes, sync_ns) = self.commit(batch, deferred)?;
         self.sealed = false;
-        let mut memory = memory.lock();
+
+        let mut locked = memory.lock();
         for operation in operations {
-            memory.histograms.wait.observe(start_ns.saturating_sub(operation.enqueued_ns) as f64 * 1e-9);
+            locked.histograms.wait.observe(start_ns.saturating_sub(operation.enqueued_ns) as f64 * 1e-9);
         }
-        memory.count_batch(BatchStats { operations: operations.len(), bytes, relocated, sync_ns });
-        let retired = memory.apply_batch(upto, effects, self.active.segment_id.segment);
-        let evicted = memory.evict(self.options.cache_limits());
-        drop(memory);
+        locked.count_batch(BatchStats { operations: operations.len(), bytes, relocated, sync_ns });
+        self.retired.extend(locked.apply_batch(upto, effects, self.active.segment_id.segment));
+        let evicted = locked.evict(self.options.cache_limits());
+        drop(locked);
         drop(evicted);
-        for retired in retired {
-            self.source.retire(retired);
+
+        // Only a batch that changes the set of segments pays for an update of the end record.
+        if self.end_record.active_segment != self.active.segment_id.segment || !self.retired.is_empty() {
+            self.record_end(memory)?;
         }
         Ok(())
+    }
+
+    /// Durably records that the log reaches to its last batch, and then releases the obsolete segments.
+    fn record_end(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
+        self.sync_deferred(memory)?;
+        mutant!(FlushedBeforeFsync => self.active.file.sync_data()?);
+
+        let active_segment = self.active.segment_id.segment;
+        let end = EndRecord {
+            batch: self.next_batch - 1,
+            oldest_segment: memory.lock().files.keys().next().copied().unwrap_or(active_segment),
+            active_segment,
+            active_bytes: self.active.size,
+        };
+
+        if self.end_record.advance_durably(&*self.disk, end)? {
+            for retired in self.retired.drain(..) {
+                self.source.retire(retired);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the end of a log that is closing. An error fails the log permanently.
+    pub(crate) fn close(&mut self, memory: &Mutex<WalState>) -> Completions {
+        // After a failure, it is unknown which batches are durable.
+        if memory.lock().failure.is_some() {
+            return Completions::default();
+        }
+
+        match self.record_end(memory) {
+            Ok(()) => Completions::default(),
+            Err(error) => self.fail(memory, VecDeque::new(), &error),
+        }
     }
 
     /// Writes a batch of relocated entries only, if the log is long and mostly garbage. Otherwise an idle
@@ -362,6 +411,8 @@ impl Writer {
 
     fn write_seal(&mut self, memory: &Mutex<WalState>) -> io::Result<()> {
         self.sync_deferred(memory)?;
+        let end = EndRecord { batch: self.next_batch - 1, ..self.end_record };
+
         let mut batch = self.begin(memory);
         let records_max = self.active.remaining_after(BATCH_HEADER_BYTES + ALIGN) / RECORD_BYTES_MAX;
         let mut locked = memory.lock();
@@ -379,7 +430,10 @@ impl Writer {
         let evicted = memory.evict(self.options.cache_limits());
         drop(memory);
         drop(evicted);
-        Ok(())
+
+        // The record is not synced, so that an occasional write costs no further sync. It still survives the
+        // kill of this process, and after a power loss the previous record is true as well.
+        self.end_record.advance(&*self.disk, end)
     }
 
     /// Retries preallocating the next segment, and makes the next flush check again for free space.

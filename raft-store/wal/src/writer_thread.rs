@@ -86,10 +86,11 @@ impl Driver {
         if writer.is_compacting() { Completions::default() } else { writer.seal(&self.0.memory) }
     }
 
-    /// Seals the log and fails the operations that are still waiting for disk space. Called after everything
-    /// that fits is written.
+    /// Seals the log, records its end, and fails the operations that are still waiting for disk space. Called
+    /// after everything that fits is written.
     pub(crate) fn shutdown(&self, writer: &mut Writer) {
         self.complete(writer.seal(&self.0.memory));
+        self.complete(writer.close(&self.0.memory));
         self.fail_stalled();
     }
 

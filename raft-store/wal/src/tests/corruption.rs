@@ -4,6 +4,7 @@ use quorate_primitives::power_loss::TestRng;
 
 use super::harness::{OPTIONS, TestWal, entry, id};
 use crate::disk::Disk;
+use crate::end_record::EndRecord;
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, parse, segment_name};
 use crate::operation::LogChange;
 use crate::options::WalOptions;
@@ -28,6 +29,14 @@ fn batches(disk: &FaultyDisk, segment: u64) -> Vec<(usize, usize)> {
         parse(SegmentId { salt: OPTIONS.salt, segment }, &bytes[at..]).map(|frame| (at, at + frame.end))
     };
     std::iter::successors(next(HEADER_BYTES), |&(_, end)| next(end)).collect()
+}
+
+/// Replaces the end record with one that states nothing, so that only the segments can show the corruption.
+fn reset_end_record(disk: &FaultyDisk) {
+    for record in EndRecord::all_in(&disk.list().unwrap()) {
+        record.remove(disk).unwrap();
+    }
+    EndRecord::default().create(disk).unwrap();
 }
 
 #[test]
@@ -100,7 +109,8 @@ fn a_lost_checkpoint_is_refused() {
     for name in disk.list().unwrap().into_iter().filter(|name| *name != segment_name(2)) {
         disk.remove(&name).unwrap();
     }
-    assert!(TestWal::open(&disk).is_ok());
+    reset_end_record(&disk);
+    assert!(TestWal::open(&disk.after_kill()).is_ok());
     let file = disk.open(&segment_name(2)).unwrap();
     file.write_at(HEADER_BYTES as u64, &[0; 2000]).unwrap();
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();
@@ -213,15 +223,12 @@ fn client_data_is_never_mistaken_for_a_batch() {
     assert_eq!(TestWal::open(&disk).unwrap().read(1).unwrap(), [entry(0, 20)], "truncated as a torn batch");
 }
 
-/// Random bit flips in a sealed log are either detected or hit only unused bytes. The exception is two flips
-/// that hit both the last batch and the seal, which look like a crash.
+/// Random bit flips in a sealed log are either detected or hit nothing that was acknowledged.
 #[test]
 fn random_corruption_is_refused_or_harmless() {
     let disk = FaultyDisk::default();
     let mut wal = TestWal::open(&disk).unwrap();
-    let mut before = wal.state();
     for index in 0..60 {
-        before = wal.state();
         wal.append(1, vec![entry(index, 100)]);
         wal.change(LogChange::Vote { group: 2, vote: vec![index as u8; 20].into() }).unwrap();
         if index % 7 == 6 {
@@ -231,7 +238,8 @@ fn random_corruption_is_refused_or_harmless() {
     }
     wal.writer.seal(&wal.memory).complete();
     let intact = wal.state();
-    let names: Vec<String> = disk.list().unwrap();
+    let mut names: Vec<String> = disk.list().unwrap();
+    names.retain(|name| !disk.bytes(name).is_empty());
     let mut refused = 0;
     for seed in 1..600 {
         let disk = disk.after_kill();
@@ -242,10 +250,7 @@ fn random_corruption_is_refused_or_harmless() {
             disk.flip(name, rng.below(8 * disk.bytes(name).len() as u64) as usize);
         }
         match TestWal::open(&disk) {
-            Ok(wal) => {
-                let actual = wal.state();
-                assert!(actual == intact || (flips > 1 && actual == before), "seed {seed}: {actual:#?}");
-            }
+            Ok(wal) => assert_eq!(wal.state(), intact, "seed {seed}"),
             Err(WalError::Io { file, source }) => panic!("seed {seed}: {file}: {source}"),
             Err(_) => refused += 1,
         }
@@ -265,6 +270,7 @@ fn torn_batch_header_proves_previous_batch_was_durable() {
     }
     let file = disk.open(&segment_name(2)).unwrap();
     file.write_at((first + BATCH_HEADER_BYTES) as u64, &vec![0; 2048 - first - BATCH_HEADER_BYTES]).unwrap();
+    reset_end_record(&disk);
     assert!(TestWal::open(&disk.after_kill()).is_ok());
     disk.flip(&segment_name(1), last.0 * 8);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();

@@ -9,6 +9,9 @@ use crate::operation::LogChange;
 use crate::options::WalOptions;
 use crate::testing::FaultyDisk;
 
+/// The number of files in a log's directory that are neither segments nor spares.
+const END_RECORDS: usize = 1;
+
 fn write(wal: &mut TestWal, group: GroupId, indexes: std::ops::Range<u64>) {
     for index in indexes {
         wal.append(group, vec![entry(index, 100)]);
@@ -135,7 +138,8 @@ fn segments_are_recycled() {
         purge(&mut wal, 1, round * 5 + 4);
     }
     assert!(wal.supply.prepared() > 30);
-    assert!(disk.files_created() <= OPTIONS.segments_max, "{}", disk.files_created());
+    let segments_created = disk.files_created() - END_RECORDS;
+    assert!(segments_created <= OPTIONS.segments_max, "{segments_created}");
     let wal = TestWal::open(&disk).unwrap();
     assert!(wal.read(1).unwrap().is_empty());
 }
@@ -229,7 +233,7 @@ fn shrinking_replaces_every_file_and_keeps_the_live_entries() {
     let created = disk.files_created();
     let state = wal.state();
     shrink(&mut wal);
-    assert_eq!((disk.list().unwrap().len(), disk.files_created()), (2, created + 2));
+    assert_eq!((disk.list().unwrap().len(), disk.files_created()), (2 + END_RECORDS, created + 2));
     assert_eq!(TestWal::open(&disk).unwrap().state(), state);
 }
 

@@ -102,9 +102,9 @@ async fn finish_writes_queued_operations_and_seals() {
     steps.step();
     let operations = disk.operations();
     steps.seal();
-    assert_eq!(disk.operations(), operations + 2, "one write, one sync");
+    assert_eq!(disk.operations(), operations + 3, "one write, one sync, and the rename of the end record");
     steps.seal();
-    assert_eq!(disk.operations(), operations + 2, "it is sealed");
+    assert_eq!(disk.operations(), operations + 3, "it is sealed");
     let mut receiver = append(&log, 1, 10).await;
     log.close().unwrap();
     let late = log.append(1, vec![entry(2, 10)], Box::new(|_| ())).await;

@@ -11,5 +11,6 @@ mod disk_full_wakeup;
 mod disk_usage;
 mod format_stability;
 mod harness;
+mod lost_end;
 mod manual_driver;
 mod threads;

@@ -61,9 +61,10 @@ pub(crate) fn open_log(
         return Err(lost("it is missing; if it is only not mounted, put it back".to_owned()).into());
     }
     open(&dir).map_err(|error| match error {
-        WalError::Corrupt { .. } | WalError::MissingSegment { .. } | WalError::Hole { .. } => {
-            lost(error.to_string()).into()
-        }
+        WalError::Corrupt { .. }
+        | WalError::MissingSegment { .. }
+        | WalError::MissingEndRecord
+        | WalError::Hole { .. } => lost(error.to_string()).into(),
         error => error.into(),
     })
 }
