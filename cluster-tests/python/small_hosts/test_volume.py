@@ -28,7 +28,8 @@ def fill_volume(node):
 def test_empty_node_uses_less_than_16_mib(testbed):
     node = Cluster(testbed, size=1, groups=1).start().node(1)
     call(node.resp, "SET", "key", "value")
-    used = sum(os.stat(file).st_blocks * 512 for file in node.data.rglob("*"))
+    # The log's end record is empty, and the running node can rename it at any time.
+    used = sum(os.stat(file).st_blocks * 512 for file in node.data.rglob("*") if file.suffix != ".end")
     print(f"\nan empty node uses {used / MIB:.1f} MiB")
     assert used < 16 * MIB
 

@@ -220,7 +220,12 @@ impl TestGroup {
     /// Corrupts one byte in every kilobyte of a node's log files.
     pub(super) fn corrupt_log(&self, node: NodeId) {
         for file in std::fs::read_dir(self.replicas[&node].dir.join("log")).unwrap() {
+            // The log is open, so its end record can be renamed at any time.
             let path = file.unwrap().path();
+            if path.extension().is_some_and(|extension| extension == "end") {
+                continue;
+            }
+
             let bytes = std::fs::read(&path).unwrap();
             let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
             for at in (0..bytes.len()).step_by(1 << 10) {
