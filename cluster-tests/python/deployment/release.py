@@ -11,6 +11,7 @@ from support.processes import run, wait_until
 CHART = ROOT / "deploy/helm/quorate"
 KIND_VALUES = ROOT / "deploy/helm/values/kind.yaml"
 WAIT_SECONDS = 240
+META_GROUP = 0
 
 
 def until(what, condition):
@@ -20,6 +21,14 @@ def until(what, condition):
 def as_flags(values):
     """The names have `__` for a dot."""
     return [f"--set-json={name.replace('__', '.')}={json.dumps(value)}" for name, value in values.items()]
+
+
+def is_data_on_every_node(cluster):
+    """A new node gets a replica of the meta group at once, but replicas of data groups only when the rebalancer has run."""
+    groups = [group for group in cluster["groups"] if group["id"] != META_GROUP]
+    voters = {voter for group in groups for voter in group["voters"]}
+    is_moving = cluster["transfers"] or any(group["learners"] or not group["slots"] for group in groups)
+    return not is_moving and all(node["state"] == "active" and node["id"] in voters for node in cluster["nodes"])
 
 
 class Release:
@@ -113,16 +122,20 @@ class Release:
         until("the pods are up to date and ready", is_done)
 
     def members(self):
-        """Waits until the members are the pods, and each has replicas. Returns their ids, in the order of the pods."""
+        """Waits until the members are the pods, and each stores data. Returns their ids, in the order of the pods.
+
+        Do not use it with four pods: they have a single data group, so one of them stores no data.
+        """
         self.wait_for_rollout()
         count = len(self.pods())
 
         def settled():
-            nodes = json.loads(self.cli("status", "-o", "json", status=None) or "{}").get("nodes", [])
-            is_settled = len(nodes) == count and all(node["state"] == "active" and node["replicas"] for node in nodes)
+            cluster = json.loads(self.cli("status", "-o", "json", status=None) or "{}")
+            nodes = cluster.get("nodes", [])
+            is_settled = len(nodes) == count and is_data_on_every_node(cluster)
             return is_settled and [node["id"] for node in sorted(nodes, key=lambda node: node["peer"])]
 
-        return until(f"the cluster has {count} members", settled)
+        return until(f"the cluster has {count} members with data", settled)
 
     def break_pods(self, *ordinals):
         """Keeps pods from starting until they are replaced."""
