@@ -12,6 +12,7 @@ CHART = ROOT / "deploy/helm/quorate"
 KIND_VALUES = ROOT / "deploy/helm/values/kind.yaml"
 WAIT_SECONDS = 240
 META_GROUP = 0
+KEYS = [f"key:{number}" for number in range(200)]
 
 
 def until(what, condition):
@@ -57,6 +58,10 @@ class Release:
 
     def upgrade(self, *flags, status=0, **values):
         return self.helm("upgrade", "quorate", CHART, "--reuse-values", *flags, *as_flags(values), status=status)
+
+    def uninstall(self):
+        self.helm("uninstall", "quorate")
+        until("the pods are gone", lambda: not self.pods())
 
     def create_secrets(self):
         certs, token = self.directory / "certs", self.directory / "root-token"
@@ -136,6 +141,20 @@ class Release:
             return is_settled and [node["id"] for node in sorted(nodes, key=lambda node: node["peer"])]
 
         return until(f"the cluster has {count} members with data", settled)
+
+    def write_keys(self):
+        """Writes enough keys to reach every data group. The release must have neither TLS nor tokens."""
+        replies = self.exec(0, "redis-cli", "-p", 7270, input="".join(f"SET {key} {key}\n" for key in KEYS))
+        assert replies.split() == ["OK"] * len(KEYS)
+
+    def has_keys(self):
+        return self.exec(0, "redis-cli", "-p", 7270, "MGET", *KEYS).split() == KEYS
+
+    def claims(self):
+        """The ordinals of the data volume claims that Kubernetes is not about to delete."""
+        claims = [item["metadata"] for item in self.get("pvc", "-l", "app.kubernetes.io/component=node")["items"]]
+        kept = [claim for claim in claims if not claim.keys() & {"deletionTimestamp", "ownerReferences"}]
+        return {int(claim["name"].rpartition("-")[2]) for claim in kept}
 
     def break_pods(self, *ordinals):
         """Keeps pods from starting until they are replaced."""

@@ -6,7 +6,7 @@ import secrets
 
 import pytest
 
-from deployment.release import KIND_VALUES, Release, until
+from deployment.release import CHART, KIND_VALUES, Release, until
 from support.prerequisites import require
 
 DATA = "/var/lib/quorate/data"
@@ -48,6 +48,11 @@ def empty(testbed, options):
 
 def new_template():
     return {"podAnnotations__rolled": secrets.token_hex(4)}
+
+
+def override(refusal):
+    """The value that a refusal names as its override."""
+    return {"forceRevision": int(re.search(r"--set forceRevision=(\d+)", refusal)[1])}
 
 
 def test_installation_needs_tls_and_tokens(release):
@@ -115,8 +120,7 @@ def test_upgrade_is_refused_while_a_pod_is_down(release):
         release.upgrade(bootstrap=False)
     assert release.pod_ids() == pods
 
-    revision = re.search(r"--set forceRevision=(\d+)", release.upgrade(status=1, **change).stderr)[1]
-    release.upgrade(forceRevision=int(revision), **change)
+    release.upgrade(**override(release.upgrade(status=1, **change).stderr), **change)
     until("pod 2 is replaced", lambda: release.pod_ids().get(2) != pods[2])
     release.delete_pods(0)
     release.wait_for_rollout()
@@ -170,8 +174,7 @@ def test_scaling_up_and_down_and_up_causes_no_error(release):
 
 
 def test_reinstallation_finds_the_data(release):
-    release.helm("uninstall", "quorate")
-    until("the pods are gone", lambda: not release.pods())
+    release.uninstall()
     install_with_secrets(release)
 
 
@@ -254,3 +257,101 @@ def test_single_pod_with_the_usual_values_grows_to_three(empty):
     assert len(empty.members()) == 3
     assert empty.cli("get", "greeting", ordinal=2) == "hello"
     assert "cannot be drained" in empty.upgrade(replicas=1, status=1).stderr
+
+
+def on_four_machines(release):
+    """Values with which a fifth pod cannot start."""
+    machines = [node for node in release.get("nodes")["items"] if not node["spec"].get("taints")][:4]
+    names = [machine["metadata"]["labels"]["kubernetes.io/hostname"] for machine in machines]
+    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": names}]}
+    affinity = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}}
+    return {"affinity__nodeAffinity": affinity, "placement__onePodPerMachine": True}
+
+
+def test_cluster_that_has_not_formed_shrinks_only_with_an_override_that_expires(empty):
+    empty.install("--values", KIND_VALUES, replicas=5, scaleDown__deleteVolumes=True, **on_four_machines(empty))
+    until("four pods run", lambda: sum(pod["status"]["phase"] == "Running" for pod in empty.pods().values()) == 4)
+
+    assert "no pod is ready" in empty.upgrade(replicas=3, scaleDown__drain=False, status=1).stderr
+    refusal = empty.upgrade(replicas=3, status=1).stderr
+    empty.upgrade("--wait", replicas=3, placement__onePodPerMachine=False, **override(refusal))
+    assert len(empty.members()) == 3
+    assert empty.claims() == set(range(5))
+
+    # --reuse-values keeps the override, but it applies to no later revision.
+    empty.write_keys()
+    empty.upgrade(replicas=5)
+    empty.members()
+    empty.break_pods(*range(5))
+    assert "no pod is ready" in empty.upgrade(replicas=3, status=1).stderr
+    empty.delete_pods(*range(5))
+    empty.members()
+
+    empty.upgrade("--wait", replicas=3)
+    assert len(empty.members()) == 3 and empty.has_keys()
+    assert empty.claims() == {0, 1, 2}
+
+
+@pytest.fixture
+def grown(empty):
+    """Five nodes with data. Revision 1 had three, and both revisions have disabled the drain."""
+    empty.install("--values", KIND_VALUES, "--wait", scaleDown__drain=False, scaleDown__deleteVolumes=True)
+    empty.write_keys()
+    empty.upgrade(replicas=5)
+    empty.members()
+    return empty
+
+
+def test_running_cluster_does_not_shrink_without_a_drain(grown):
+    pods = grown.pod_ids()
+    for values in ({"replicas": 4}, {"replicas": 3}, {"replicas": 3, "forceRevision": 3}):
+        assert "--set scaleDown.drain=true" in grown.upgrade(status=1, **values).stderr
+    assert "maintenance" in grown.upgrade(replicas=3, maintenance=True, status=1).stderr
+    assert grown.pod_ids() == pods
+
+    # The nodes are still members when their pods have been taken away without Helm.
+    grown.kubectl("scale", "statefulset/quorate", "--replicas=0")
+    assert "--set replicas=5" in grown.upgrade(replicas=3, status=1).stderr
+    assert grown.claims() == set(range(5))
+
+
+def test_rollback_drains_although_the_earlier_revision_disabled_the_drain(grown):
+    grown.helm("rollback", "quorate", 1, "--wait")
+    assert len(json.loads(grown.cli("status", "-o", "json", status=None))["nodes"]) == 3
+    assert grown.has_keys()
+
+
+def test_first_revision_in_a_new_namespace_has_the_rollback_hooks(empty):
+    flags = ["--namespace", f"{empty.namespace}-new", "--create-namespace", "--dry-run=server"]
+    manifests = empty.helm("install", "quorate", CHART, *flags, "--set", "scaleDown.drain=false").stdout
+    assert "helm.sh/hook: pre-rollback\n" in manifests
+
+
+def test_installation_is_refused_over_the_volumes_of_more_members(empty):
+    flags = ["--values", KIND_VALUES, "--wait"]
+    empty.install(*flags, replicas=5)
+    empty.write_keys()
+    members = empty.members()
+    empty.uninstall()
+
+    for replicas in (3, 4, 1):
+        assert "--set replicas=5" in empty.install(*flags, replicas=replicas, status=1).stderr
+    assert "WARNING" not in empty.install(*flags, replicas=5).stdout
+    assert empty.members() == members
+
+    # The claims that a drain leaves behind cause only a warning.
+    empty.upgrade("--wait", replicas=3)
+    empty.uninstall()
+    assert "no pod for data-quorate-3, data-quorate-4" in empty.install(*flags, replicas=3).stdout
+    assert empty.members() == members[:3] and empty.has_keys()
+
+    empty.uninstall()
+    empty.install(*flags, replicas=5)
+    assert empty.members()[:3] == members[:3] and empty.has_keys()
+
+    # The remaining volumes still count the deleted ones as members. Without any of them, the cluster is a new one.
+    empty.uninstall()
+    empty.kubectl("delete", "pvc", "data-quorate-3", "data-quorate-4")
+    assert "--set replicas=5" in empty.install(*flags, replicas=3, status=1).stderr
+    empty.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=quorate")
+    empty.install(*flags, replicas=1)

@@ -13,14 +13,17 @@ bootstrap: true
 # Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair`.
 maintenance: false
 
-# Helm refuses an upgrade that would restart a ready pod while another is down, and names the number to set here if you
-# accept an outage. It is the number of that revision, so that --reuse-values does not disable the check for good.
+# Helm refuses an upgrade that would restart a ready pod while another is down, or that lowers `replicas` while no pod is
+# ready. It names the number to set here if you accept an outage. That is the number of the revision, so that --reuse-values
+# does not disable the checks for good. Pass it with --set, and do not keep it in a file.
 forceRevision: 0
 
 scaleDown:
-  # Whether jobs drain the nodes that exceed `replicas` before their pods stop, and remove them afterwards.
+  # Whether jobs drain the nodes that exceed `replicas` before their pods stop, and remove them afterwards. Set it to
+  # false only for the first sync of a tool such as Argo CD. Helm then refuses to lower `replicas`, and a rollback still drains.
   drain: true
   # Whether Kubernetes deletes the volumes of removed pods. If true, `kubectl scale --replicas=0` deletes all data.
+  # It has no effect while `drain` is false, or when forceRevision skips the drain.
   deleteVolumes: false
 
 image:

@@ -23,8 +23,8 @@
 {{- $restarts := ne (get $annotations "quorate/pod-checksum") (include "quorate.nodePod" . | sha256sum) }}
 {{- $togglesMaintenance := ne (eq (get $annotations "quorate/maintenance") "true") .Values.maintenance }}
 {{- $restartsAll := and (gt $replicas 0) (or (empty $ready) $togglesMaintenance) }}
-{{- /* Every namespace has this ConfigMap. */}}
-{{- $isVisible := not (empty (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt")) }}
+{{- /* Every namespace has this ConfigMap. With --create-namespace, the namespace of the release does not exist yet. */}}
+{{- $isVisible := not (empty (or (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") (lookup "v1" "ConfigMap" "default" "kube-root-ca.crt"))) }}
 {{- toJson (dict "isVisible" $isVisible "replicas" $replicas "ready" $ready "restarts" $restarts "restartsAll" $restartsAll) }}
 {{- end -}}
 

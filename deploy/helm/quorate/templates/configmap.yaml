@@ -4,6 +4,9 @@ kind: ConfigMap
 metadata:
   name: {{ include "quorate.name" . }}-members
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    # The claims outlive `helm uninstall`. The next installation counts the seeds to learn how many of them belong to members.
+    helm.sh/resource-policy: keep
 data:
   # A new cluster forms only if every seed responds and is empty, so a single surviving volume prevents it.
   QUORATE_SEEDS: {{ include "quorate.peers" . | quote }}

@@ -4,6 +4,7 @@
 {{- if eq (int .Values.replicas) 2 }}
 {{- fail "replicas is 2, but two nodes stop when either fails; use 1, or 3 or more" }}
 {{- end }}
+{{- $isForced := eq (include "quorate.scaleDown" .) "forced" }}
 {{- include "quorate.checkRollout" . }}
 {{- $name := include "quorate.name" . }}
 apiVersion: apps/v1
@@ -25,7 +26,8 @@ spec:
   minReadySeconds: 15
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
-    whenScaled: {{ ternary "Delete" "Retain" .Values.scaleDown.deleteVolumes }}
+    # The volume of a node that was not drained may be needed for a majority, so only a revision that drains deletes volumes.
+    whenScaled: {{ if and .Values.scaleDown.deleteVolumes .Values.scaleDown.drain (not $isForced) }}Delete{{ else }}Retain{{ end }}
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template: {{- include "quorate.nodePod" . | nindent 4 }}
