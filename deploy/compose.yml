@@ -49,6 +49,7 @@ x-environment: &environment
   QUORATE_PEER: "0.0.0.0:7170"
   QUORATE_RESP: "0.0.0.0:7270"
   QUORATE_RESP_CLUSTER: none
+  QUORATE_CLUSTER_NAME: quorate-compose
   QUORATE_SEEDS: node-1:7170,node-2:7170,node-3:7170
   QUORATE_BOOTSTRAP_EXPECT: "3"
   QUORATE_ALLOW_INSECURE: "yes"

@@ -355,3 +355,40 @@ def test_installation_is_refused_over_the_volumes_of_more_members(empty):
     assert "--set replicas=5" in empty.install(*flags, replicas=3, status=1).stderr
     empty.kubectl("delete", "pvc", "-l", "app.kubernetes.io/instance=quorate")
     empty.install(*flags, replicas=1)
+
+
+def test_cluster_name_does_not_change_while_pods_are_added(empty):
+    empty.install("--values", KIND_VALUES, "--wait")
+    refusal = empty.upgrade(clusterName="renamed", replicas=4, status=1).stderr
+    assert f'"{empty.namespace}/quorate"' in refusal and "upgrade with replicas=3 first" in refusal
+
+    # The chart cannot see whether a pod that is down has joined the cluster.
+    empty.break_pods(2)
+    refusal = empty.upgrade(clusterName="renamed", status=1).stderr
+    assert "wait until quorate-2 is ready" in refusal
+
+    # The wrong image stops the rollout, so that two pods keep the old name.
+    empty.upgrade(clusterName="renamed", image__tag="missing", **override(refusal))
+    assert "upgrade with replicas=3 first" in empty.upgrade(replicas=4, status=1).stderr
+    empty.upgrade(image__tag=empty.tag)
+    empty.wait_for_rollout()
+
+    empty.upgrade(replicas=4)
+    empty.wait_for_rollout()
+
+
+def test_rollback_that_changes_the_cluster_name_and_adds_a_pod_is_completed_by_restarts(empty):
+    empty.install("--values", KIND_VALUES, "--wait", replicas=4, scaleDown__deleteVolumes=True)
+    empty.write_keys()
+    empty.upgrade("--wait", replicas=3, clusterName="renamed")
+    empty.wait_for_rollout()
+
+    empty.helm("rollback", "quorate")
+    until("pod 3 reports the other name", lambda: "renamed" in empty.kubectl("logs", "quorate-3", status=None))
+    assert empty.ready_pods() == {0, 1, 2}
+
+    for ordinal in (2, 1, 0):
+        empty.delete_pods(ordinal)
+        until("the members are ready", lambda: empty.ready_pods() >= {0, 1, 2})
+    empty.wait_for_rollout()
+    assert empty.has_keys()

@@ -10,6 +10,10 @@ replicas: 3
 # that the loss of every volume causes an outage instead of an empty cluster. Changing it restarts no pod.
 bootstrap: true
 
+# A pod with an empty volume joins only a cluster of this name. It has at most 253 printable ASCII characters, and no
+# spaces. Changing it restarts the pods, and cannot be combined with adding pods. Default: NAMESPACE/RELEASE.
+clusterName: ""
+
 # Stops all nodes at once, and keeps their pods running with the volumes mounted, for `quorate repair`.
 maintenance: false
 

@@ -1,6 +1,7 @@
 # Every optional object and field.
 replicas: 5
 bootstrap: false
+clusterName: sessions-eu
 image: {repository: registry.example/quorate, tag: "0.1"}
 imagePullSecrets: [{name: registry}]
 storage: {className: ssd}

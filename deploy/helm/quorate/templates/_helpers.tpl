@@ -9,6 +9,11 @@
 {{- $name -}}
 {{- end -}}
 
+{{/* The value of QUORATE_CLUSTER_NAME. Kubernetes would expand $(VARIABLE) in it, and reads $$ as one dollar sign. */}}
+{{- define "quorate.clusterName" -}}
+{{ .Values.clusterName | default (printf "%s/%s" .Release.Namespace .Release.Name) | replace "$" "$$" }}
+{{- end -}}
+
 {{- define "quorate.releaseLabels" -}}
 app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -76,6 +76,8 @@ spec:
         - name: QUORATE_ZONE
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
         {{- end }}
+        # The members compare their name with that of a new node, so a change must restart them.
+        - {name: QUORATE_CLUSTER_NAME, value: {{ include "quorate.clusterName" . | quote }}}
         # An id belongs to a volume, not to a pod.
         - {name: QUORATE_AUTO_ID, value: "yes"}
         - {name: QUORATE_DATA_DIR, value: /var/lib/quorate/data}

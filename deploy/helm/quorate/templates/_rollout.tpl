@@ -45,3 +45,45 @@ for those that it has replaced. A pod that is down is therefore harmless only if
 {{- end }}
 {{- end }}
 {{- end -}}
+
+{{/* The value of QUORATE_CLUSTER_NAME in a pod's spec, or nothing if it has none. */}}
+{{- define "quorate.clusterNameOf" -}}
+{{- range .containers }}
+{{- range .env }}
+{{- if eq .name "QUORATE_CLUSTER_NAME" }}{{ .value }}{{ end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Refuses an upgrade in which a pod with a new cluster name would have to join members that still have the old one. The
+members would refuse that pod, and Kubernetes would wait for it to become ready before it restarts them with the new name. */}}
+{{- define "quorate.checkClusterName" -}}
+{{- $name := include "quorate.name" . }}
+{{- $running := include "quorate.running" . | fromJson }}
+{{- $new := include "quorate.clusterName" . }}
+{{- if not (or $running.restartsAll .Values.maintenance) }}
+{{- $down := list }}
+{{- range $ordinal := until (int .Values.replicas) }}
+{{- if not (has (toString $ordinal) $running.ready) }}
+{{- $down = append $down (printf "%s-%d" $name $ordinal) }}
+{{- end }}
+{{- end }}
+
+{{- /* A change that has begun already must not block the upgrade that repairs it, such as one that corrects the image. */}}
+{{- $template := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "spec" (dict) }}
+{{- $beginsChange := ne (include "quorate.clusterNameOf" $template) $new }}
+
+{{- range $running.ready }}
+{{- $pod := printf "%s-%s" $name . }}
+{{- $old := lookup "v1" "Pod" $.Release.Namespace $pod | dig "spec" (dict) | include "quorate.clusterNameOf" }}
+{{- $oldText := ternary "no name" (printf "the name %q" $old) (empty $old) }}
+{{- $reason := printf "clusterName is %q, but %s still has %s and would refuse a new node, which would block the rollout" $new $pod $oldText }}
+{{- if eq $old $new }}
+{{- else if gt (int $.Values.replicas) (int $running.replicas) }}
+{{- fail (printf "%s; upgrade with replicas=%d first, and add pods when `kubectl rollout status` has finished" $reason (int $running.replicas)) }}
+{{- else if and $beginsChange $down (ne (int $.Values.forceRevision) $.Release.Revision) }}
+{{- fail (printf "%s; wait until %s is ready, or add --set forceRevision=%d if it has joined the cluster before" $reason (join " and " $down) $.Release.Revision) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}

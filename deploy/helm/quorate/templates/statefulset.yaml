@@ -6,6 +6,7 @@
 {{- end }}
 {{- $isForced := eq (include "quorate.scaleDown" .) "forced" }}
 {{- include "quorate.checkRollout" . }}
+{{- include "quorate.checkClusterName" . }}
 {{- $name := include "quorate.name" . }}
 apiVersion: apps/v1
 kind: StatefulSet
