@@ -130,6 +130,21 @@ pub(crate) fn set_namespaces() -> impl Strategy<Value = Command> {
     })
 }
 
+/// Returns a command on one lock, or a change of the TTL policies.
+pub(crate) fn on_lock() -> impl Strategy<Value = Command> {
+    let key = || Key::lock(0, b"job").unwrap();
+    let owner = || prop::sample::select(vec!["a".to_owned(), "b".to_owned()]);
+    let condition = Condition::None;
+    prop_oneof![
+        4 => (owner(), ttl_ms())
+            .prop_map(move |(owner, ttl_ms)| Command::AcquireLock(AcquireLock { key: key(), owner, ttl_ms })),
+        1 => owner().prop_map(move |owner| Command::ReleaseLock(ReleaseLock { key: key(), owner })),
+        1 => ttl_ms().prop_map(move |ttl_ms| Command::Touch(Touch { key: key(), ttl_ms, condition })),
+        1 => Just(Command::Persist(Persist { key: key(), condition })),
+        2 => set_namespaces(),
+    ]
+}
+
 fn slots() -> impl Strategy<Value = SlotSet> {
     let few = prop::collection::vec(prop::sample::select(keys()), 0..5);
     prop_oneof![Just(SlotSet::all()), few.prop_map(|keys| keys.iter().map(Key::slot).collect())]

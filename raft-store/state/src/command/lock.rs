@@ -36,7 +36,7 @@ impl LockValue {
         serde_json::to_vec(self).expect("a string and a number are valid JSON").into()
     }
 
-    pub(super) fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
+    pub(crate) fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
         // Every replica would otherwise parse a value of any size.
         if found.uncompressed_len() > LOCK_VALUE_BYTES_MAX as u64 {
             return Err(not_a_lock());
@@ -49,8 +49,19 @@ fn not_a_lock() -> Rejection {
     Rejection::InvalidArgument("the lock's key contains a value that is not a lock".into())
 }
 
+fn ttl_above_maximum(ttl_ms: u64, max_ms: u64) -> Rejection {
+    let reason = format!(
+        "the lock's TTL of {ttl_ms} ms exceeds the namespace's maximum TTL of {max_ms} ms; request a shorter \
+         TTL, or raise the namespace's --ttl-max"
+    );
+    Rejection::InvalidArgument(reason.into())
+}
+
 /// Acquire a free lock, or restart its TTL for its current owner. The reply is [`Reply::Written`] with the
 /// lock's value. If another owner has the lock, the reply is [`Reply::Found`].
+///
+/// The owner relies on the TTL that it has requested, so the lock gets exactly that TTL. A TTL above the
+/// namespace's maximum is rejected with [`Rejection::InvalidArgument`], and an existing lock stays as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcquireLock {
     /// The key of the lock.
@@ -79,8 +90,16 @@ impl ReplicatedCommand for AcquireLock {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        let at = KeyLocation::of(&self.key);
+        let found = map.admit_string(at, Condition::None)?;
+
+        // The TTL is checked before the owner, so that no client waits for a lock that it cannot get.
+        if let Some(max_ms) = map.keyspace.ttl_max_ms(at).filter(|max_ms| self.ttl_ms > *max_ms) {
+            return Err(ttl_above_maximum(self.ttl_ms, max_ms));
+        }
+
         let key = self.key.clone();
-        let (command, value) = match map.admit_string(KeyLocation::of(&self.key), Condition::None)? {
+        let (command, value) = match found {
             None => {
                 // The versions of a slot only grow, even if it migrates, so no earlier owner had this token.
                 let value = LockValue { owner: self.owner.clone(), fence: map.version() + 1 }.encode();
@@ -101,6 +120,7 @@ impl ReplicatedCommand for AcquireLock {
                 )
             }
         };
+
         Ok(match command.apply(None, map) {
             Reply::Written(written) => Reply::Written(Written { value: Some(value), ..written }),
             rejected => rejected,

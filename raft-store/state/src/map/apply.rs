@@ -302,7 +302,7 @@ impl TtlMap {
         {
             return Err(Rejection::TooLarge);
         }
-        let deadline = self.keyspace.cap_deadline(at, deadline);
+        let deadline = self.keyspace.cap_deadline(at, value.as_bytes(), deadline);
         let version = self.keyspace.next_version();
         let is_lock = is_lock && deadline.is_some();
         if created {

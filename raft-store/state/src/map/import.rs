@@ -96,7 +96,7 @@ impl TtlMap {
         if deadline.is_some_and(|deadline| deadline <= now_ms) {
             return None;
         }
-        let deadline = self.keyspace.cap_deadline(at, deadline);
+        let deadline = self.keyspace.cap_deadline(at, &entry.value, deadline);
         let modified_ms = to_group_time(entry.modified_ms).min(now_ms);
         let created_ms = to_group_time(entry.created_ms).min(modified_ms);
         let is_lock = is_lock && deadline.is_some();

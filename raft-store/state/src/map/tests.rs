@@ -11,7 +11,7 @@ use quorate_primitives::limits::{
 use super::active_expiry::expiry_budget;
 use super::model::Model;
 use super::*;
-use crate::command::arbitrary::{cases, commands, keys, packed};
+use crate::command::arbitrary::{cases, commands, keys, on_lock, packed};
 use crate::command::*;
 use crate::key_hash::hash_of;
 use crate::snapshot::{ChunkWriter, read_all};
@@ -77,6 +77,21 @@ proptest! {
         }
         prop_assert_eq!(steady.digest(), restoring.digest());
         prop_assert!(ChunkWriter::new(steady.freeze()).eq(ChunkWriter::new(restoring.freeze())));
+    }
+
+    #[test]
+    fn locks_match_reference_model(steps in prop::collection::vec((0..30u64, on_lock()), 1..40)) {
+        let mut model = Model::owning_all();
+        let mut map = TtlMap::owning_all();
+        let mut time_ms = 1_000;
+
+        for (by, command) in steps {
+            time_ms += by;
+            let commands = [command];
+            let expected = model.apply(time_ms, time_ms, &commands);
+            prop_assert_eq!(map.apply(&packed(time_ms, time_ms, &commands)).unwrap(), expected);
+            check_against(&model, &map)?;
+        }
     }
 
     /// A frozen copy is unaffected by later entries, and a snapshot at any point plus the log tail equals the

@@ -1,14 +1,17 @@
 //! Per-namespace TTL policies: default TTL, maximum TTL and jitter. They are replicated state, so every write
 //! command on every replica applies them identically.
+//!
+//! No policy shortens a [lock](crate::command::AcquireLock), because its owner would not notice.
 
 use std::collections::BTreeMap;
 
-use quorate_primitives::key::NamespaceId;
+use quorate_primitives::key::{LOCK_PREFIX, NamespaceId};
+use quorate_primitives::limits::LOCK_VALUE_BYTES_MAX;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{KeyLocation, Keyspace, Stamp};
-use crate::command::Expiry;
+use crate::command::{Expiry, LockValue};
 
 /// The largest [`TtlPolicy::jitter_percent`].
 pub const JITTER_PERCENT_MAX: u8 = 50;
@@ -79,10 +82,36 @@ impl Keyspace {
         Expiry::AfterMs(ttl_ms).deadline(now_ms, old)
     }
 
-    pub(super) fn cap_deadline(&self, at: KeyLocation<'_>, deadline: Option<u64>) -> Option<u64> {
-        let max_ms = self.ttl_policies().get(&at.key.namespace).and_then(|policy| policy.max_ms);
-        let latest = max_ms.and_then(|ms| Expiry::AfterMs(ms).deadline(self.time_ms(), None));
+    /// Returns the maximum TTL of a key's namespace, in ms.
+    pub(crate) fn ttl_max_ms(&self, at: KeyLocation<'_>) -> Option<u64> {
+        self.ttl_policies().get(&at.key.namespace)?.max_ms
+    }
+
+    /// Limits the deadline of a key that is written with `value` to the maximum TTL of its namespace.
+    pub(super) fn cap_deadline(
+        &self,
+        at: KeyLocation<'_>,
+        value: &[u8],
+        deadline: Option<u64>,
+    ) -> Option<u64> {
+        let Some(max_ms) = self.ttl_max_ms(at) else { return deadline };
+        let latest = Expiry::AfterMs(max_ms).deadline(self.time_ms(), None);
+
+        // The maximum may have been lowered since a lock was acquired. A command that writes the same lock
+        // again, such as `EXPIRE` or an import, must not take away the time that its owner was granted.
+        let latest = latest.max(self.granted_deadline(at, value));
         deadline.into_iter().chain(latest).min()
+    }
+
+    /// Returns the deadline of the lock that is stored under a key, if `value` is that same lock.
+    fn granted_deadline(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<u64> {
+        if !at.key.user_key().starts_with(LOCK_PREFIX) || value.len() > LOCK_VALUE_BYTES_MAX {
+            return None;
+        }
+
+        let found = self.find(at).filter(|found| !found.record.is_collection)?;
+        let is_same_lock = LockValue::of(&found).ok()? == LockValue::parse(value).ok()?;
+        found.record.stamp.deadline.filter(|_| is_same_lock)
     }
 }
 

@@ -24,7 +24,7 @@ use quorate_config::namespace::MIRROR_STAMPS;
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
-use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::key::{Key, LOCK_PREFIX, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Delete, Expiry, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart, entry, put_entry};
 use serde::{Deserialize, Serialize};
@@ -167,6 +167,14 @@ impl EntryAndStamp<'_> {
         MirrorStamp::read(&self.stamp.entry.as_ref()?.value)
     }
 
+    /// Returns whether the entry has the name and the metadata of a lock, and was written in this cluster.
+    fn may_be_own_lock(&self, key: &[u8], cluster: &Bytes) -> bool {
+        let is_like_lock = |entry: &Entry| entry.content == Content::Json && entry.deadline.is_some();
+        key.starts_with(LOCK_PREFIX)
+            && self.entry.entry.as_ref().is_some_and(is_like_lock)
+            && self.rank(cluster).is_some_and(|rank| rank.cluster == *cluster)
+    }
+
     /// Returns whether the mirror stamp was written after the entry, and so describes it.
     fn is_stamped(&self) -> bool {
         let [entry, stamp] =
@@ -302,6 +310,13 @@ impl Mirror<'_> {
                     return Err(pair.iter().find_map(|found| found.clone().err()).unwrap_or_else(no_result));
                 };
                 let found = EntryAndStamp { entry, stamp };
+                // The other cluster's maximum TTL may have removed its copy of a lock early. The owner in
+                // this cluster still relies on the original.
+                if matches!(state, MirroredState::Absent(..)) && found.may_be_own_lock(&key, &cluster) {
+                    counts.stale += 1;
+                    continue;
+                }
+
                 let (change, stamp) = match decide(&found, &state, &cluster, from) {
                     MergeStep::Take(stamp) => (Some(&state), stamp),
                     MergeStep::Stamp(stamp) => (None, stamp),

@@ -19,6 +19,7 @@ mod keyspace_events;
 mod large_requests;
 mod large_transfers;
 mod limits;
+mod lock_ttl;
 mod lost_group;
 mod many_arguments;
 mod many_clients;

@@ -19,6 +19,7 @@ mod collections;
 mod field_expiry;
 mod import;
 mod invalidation;
+mod locks;
 mod migration;
 mod redis;
 mod strings;
@@ -272,11 +273,10 @@ impl Model {
             Command::Stage(_) | Command::ApplyStaged(_) => {
                 unreachable!("the model has no staged values, and is never given this command")
             }
-            Command::AcquireLock(_)
-            | Command::ReleaseLock(_)
-            | Command::Fill(_)
-            | Command::RenewFillLease(_) => {
-                unreachable!("the model has no locks or fill leases, and is never given this command")
+            Command::AcquireLock(c) => self.acquire_lock(c),
+            Command::ReleaseLock(c) => self.release_lock(c),
+            Command::Fill(_) | Command::RenewFillLease(_) => {
+                unreachable!("the model has no fill leases, and is never given this command")
             }
             Command::Verify(_) => Ok(Reply::Done),
             Command::SkipVersions(_) => {
@@ -359,7 +359,7 @@ impl Model {
         entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
         entry.version = self.version;
         if let Some(max_ms) = self.ttl_policies.get(&key.namespace()).and_then(|policy| policy.max_ms) {
-            let latest = self.after(max_ms);
+            let latest = self.after(max_ms).max(self.granted_deadline(key, &entry).unwrap_or(0));
             entry.deadline = Some(entry.deadline.map_or(latest, |deadline| deadline.min(latest)));
         }
         let created = self.visible(key).is_none();

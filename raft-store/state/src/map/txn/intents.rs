@@ -134,7 +134,7 @@ fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) 
     let now_ms = map.time_ms();
     let keyspace = &mut scratch.keyspace;
     let current = map.view().visible(at).map(|found| found.record.stamp);
-    let deadline = keyspace.cap_deadline(at, keyspace.deadline(at, set.expiry, current));
+    let deadline = map.keyspace.cap_deadline(at, &set.value, keyspace.deadline(at, set.expiry, current));
     let version = keyspace.next_version();
     let len = set.value.len() as u64;
     revoke_fill_lease(keyspace, at);
