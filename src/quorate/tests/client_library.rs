@@ -109,6 +109,24 @@ async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lock_guard_reports_a_ttl_above_the_maximum() {
+    let cluster = Cluster::of(1).await;
+    let client = client(&cluster);
+    let ttl = Duration::from_secs(6);
+    let guard = client.lock("job", ttl, Duration::ZERO).await.unwrap();
+    cluster.client(0).patch("/v1/namespaces/default", r#"{"ttl_max_ms":1000}"#).await.json(200);
+
+    let refused = client.lock("other", ttl, 10 * ttl).await.unwrap_err();
+    assert!(refused.to_string().contains("maximum TTL of 1000 ms"), "{refused}");
+
+    // The first renewal is refused, and the lock stays with its owner while the work stops.
+    guard.lost().await;
+    assert!(client.acquire_lock("job", "rival", ttl / 6, Duration::ZERO).await.unwrap().is_none());
+    let refused = guard.release().await.unwrap_err();
+    assert!(refused.to_string().contains("maximum TTL of 1000 ms"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn fenced_write_fails_after_the_lock_changes_owner() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);

@@ -100,7 +100,10 @@ export class Holder {
 
   async #renew(): Promise<void> {
     const sent = performance.now();
-    const fence = await this.#send().catch(ignore);
+    const fence = await this.#send().catch((error) => {
+      // The lock keeps its TTL after a refusal. It is not released yet, so that the work has time to stop.
+      if (!(error instanceof CacheUnavailable)) this.#lose(`its renewal was refused: ${error.message}`);
+    });
     if (fence === undefined) return this.#scheduleRenewal(this.ttlMs / 10);
     if (Number(fence) === this.fence) return this.#extend(sent);
     this.#lose(fence === null ? "it has another owner" : "it had expired or been deleted");

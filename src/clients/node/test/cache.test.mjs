@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { createRequire } from "node:module";
 import test from "node:test";
 import { deserialize, serialize } from "node:v8";
@@ -95,6 +96,25 @@ test("a lease that is granted after the timeout is released", async (t) => {
   await assert.rejects(new Cache(delayed, { timeoutMs: 50, leaseMs: 60_000 }).getOrLoad(key, never), CacheUnavailable);
   resume.resolve();
   assert.equal(await new Cache(client).getOrLoad(key, () => 1), 1);
+});
+
+test("a refused renewal ends the work and keeps the lock", async (t) => {
+  const [client, name] = [await clients["node-redis"](t), unique()];
+  let attempts = 0;
+  const refusing = {
+    connect: never,
+    async sendCommand(command, ...rest) {
+      if (command[0] !== "LOCK.ACQUIRE" || ++attempts === 1) return client.sendCommand(command, ...rest);
+      throw new Error("ERR the lock's TTL exceeds the namespace's maximum TTL");
+    },
+  };
+
+  const work = async (lock) => {
+    await once(lock.signal, "abort");
+    assert.deepEqual([attempts, await client.exists(`lock:${name}`)], [2, 1]);
+  };
+  const lost = { name: "LockLost", message: /maximum TTL/ };
+  await assert.rejects(new Cache(refusing).withLock(name, { ttlMs: 3000 }, work), lost);
 });
 
 test("a body that blocks the event loop beyond the TTL loses the lock", async (t) => {

@@ -30,6 +30,7 @@ class BaseLock:
         self._release_command = ("LOCK.RELEASE", name, owner)
         # The TTL is counted from when a request was sent, which is never later than the server counts it.
         self._expires_at = -math.inf
+        self._refusal: Exception | None = None
         self._unused = threading.Lock()
         self._stopped = runtime.event()
         self._renewal_ended = runtime.event()
@@ -41,6 +42,8 @@ class BaseLock:
 
     def _lose(self) -> LockLost:
         self.lost.set()
+        if self._refusal:
+            return LockLost(f"the lock {self.name!r} is lost, because its renewal was refused: {self._refusal}")
         return LockLost(f"the lock {self.name!r} has expired or has a new owner: stop the work that it protects")
 
     async def _acquire(self) -> None:
@@ -80,8 +83,12 @@ class BaseLock:
             while not await self._runtime.wait(self._stopped, due - monotonic()) and not self.lost.is_set():
                 sent_at = monotonic()
                 reply = await self._runtime.send(*self._acquire_command)
-                if isinstance(reply, Exception):
+                if isinstance(reply, CacheUnavailable):
                     due = monotonic() + min(_RETRY_SECONDS, self._ttl / 3)
+                elif isinstance(reply, Exception):
+                    # The lock keeps its TTL after a refusal. It is not released yet, so that the work has time to stop.
+                    self._refusal = reply
+                    self.lost.set()
                 elif reply == self.fence:
                     self._expires_at = sent_at + self._ttl
                     due = sent_at + self._ttl / 3

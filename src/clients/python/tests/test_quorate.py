@@ -231,6 +231,23 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
         await first.__aexit__(None)
         self.assertIsInstance(second, RuntimeError)
 
+    async def test_refused_renewal_ends_the_work_and_keeps_the_lock(self):
+        execute = self.client.execute_command
+        renewals = []
+
+        async def refuse_renewals(*command, **options):
+            if command[0] != "LOCK.ACQUIRE":
+                return await execute(*command, **options)
+            renewals.append(command)
+            raise redis.ResponseError("the lock's TTL exceeds the namespace's maximum TTL")
+
+        with self.assertRaisesRegex(quorate.LockLost, "maximum TTL"):
+            async with self.cache.lock(self.key, ttl=3) as lock:
+                self.client.execute_command = refuse_renewals
+                await asyncio.wait_for(lock.lost.wait(), DEADLINE_SECONDS)
+                exists = await execute("EXISTS", f"lock:{self.key}")
+        self.assertEqual((len(renewals), exists), (1, 1))
+
     async def test_cancelled_waiter_does_not_keep_the_lock(self):
         sent = asyncio.Event()
         execute = self.client.execute_command

@@ -39,7 +39,8 @@ pub struct LockGuard {
     /// The time before which the lock cannot expire. It is in the past once the lock is lost.
     valid_until: watch::Receiver<Instant>,
     stop: oneshot::Sender<()>,
-    renewal: JoinHandle<()>,
+    /// The task returns the error of a renewal that the server has refused.
+    renewal: JoinHandle<Option<ClientError>>,
 }
 
 impl Client {
@@ -48,7 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// [`LockError::Timeout`], or the error of the last request if the cache was unavailable until the end of
-    /// the wait.
+    /// the wait. A `ttl` above the namespace's maximum TTL is refused at once, as [`LockError::Client`].
     pub async fn lock(&self, name: &str, ttl: Duration, wait: Duration) -> Result<LockGuard, LockError> {
         let owner = format!("{:032x}", random::bits128());
         let until = after(wait);
@@ -122,14 +123,16 @@ impl LockGuard {
     ///
     /// # Errors
     /// [`LockError::Lost`] if the lock was lost before, so that the work may have overlapped with another
-    /// owner's.
+    /// owner's. [`LockError::Client`] with the server's reason if a renewal was refused, but the lock had not
+    /// expired yet.
     pub async fn release(self) -> Result<(), LockError> {
         let was_lost = self.is_lost();
         let _ = self.stop.send(());
         // A renewal that arrived after the release would acquire the lock again.
-        let _ = self.renewal.await;
-        let released = self.client.release_lock(&self.lock).await;
-        match released {
+        let refusal = self.renewal.await.ok().flatten();
+
+        match self.client.release_lock(&self.lock).await {
+            Ok(true) if let Some(refusal) = refusal => Err(refusal.into()),
             _ if was_lost => Err(LockError::Lost(self.lock.name)),
             Ok(false) => Err(LockError::Lost(self.lock.name)),
             Err(error) if !error.is_unavailable() => Err(error.into()),
@@ -139,18 +142,19 @@ impl LockGuard {
 }
 
 /// Renews a lock until `stopped` completes or the lock is lost. Releases it, unless its guard does that.
+/// Returns the error of a refused renewal.
 async fn keep(
     client: Client,
     lock: OwnedLock,
     ttl: Duration,
     valid_until: watch::Sender<Instant>,
     mut stopped: oneshot::Receiver<()>,
-) {
+) -> Option<ClientError> {
     let interval = ttl / RENEWALS_PER_TTL;
     let mut next = *valid_until.borrow() - ttl + interval;
     loop {
         match timeout_at(next, &mut stopped).await {
-            Ok(Ok(())) => return,
+            Ok(Ok(())) => return None,
             Ok(Err(_)) => break,
             Err(_) => {}
         }
@@ -166,10 +170,21 @@ async fn keep(
             Err(error) if is_in_time && error.is_unavailable() => {
                 next = Instant::now() + RETRY_DELAY.min(interval)
             }
+            // The lock keeps its TTL after a refusal. The owner is notified now, but it needs time to stop
+            // its work, so the lock is not released before the guard is.
+            Err(refusal) if is_in_time => {
+                valid_until.send_replace(Instant::now());
+                if stopped.await.is_ok() {
+                    return Some(refusal);
+                }
+                break;
+            }
             _ => break,
         }
     }
+
     valid_until.send_modify(|until| *until = Instant::now().min(*until));
     // This also releases a lock that the last renewal acquired with a new fencing token.
     let _ = client.release_lock(&lock).await;
+    None
 }
