@@ -59,9 +59,9 @@ pub use catalog::scripts::Scripts;
 use catalog::store::MetadataStore;
 pub use catalog::users::{TokenRequest, UserSettings, Users};
 pub use features::blocked_keys::BlockedKeys;
-pub use features::fill_leases::{FillLease, FillLeases, FillOptions, FillToken};
+pub use features::fill_leases::{FillAttempt, FillLease, FillLeases, FillOptions, FillToken};
 pub use features::import::ImportCounts;
-pub use features::locks::{Fence, LockAcquisition, LockInfo, LockResult, Locks, lock_key};
+pub use features::locks::{Fence, LockAcquisition, LockInfo, LockResult, LockWaiter, Locks, lock_key};
 pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use features::mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,

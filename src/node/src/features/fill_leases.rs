@@ -24,7 +24,7 @@ use quorate_state::map::ValuePart;
 use quorate_transport::peer::PeerState;
 use tokio::time::Instant;
 
-use crate::features::locks::refusal;
+use crate::features::locks::{LockWaiter, block_until, refusal};
 use crate::limits::UNCACHEABLE_MS;
 use crate::{Node, Read, ReadOk, WriteOk};
 
@@ -55,6 +55,17 @@ pub enum FillLease {
     Granted(FillToken),
     /// Another reader has the lease.
     Busy,
+}
+
+/// The result of [`FillLeases::try_fill`].
+#[derive(Debug)]
+pub struct FillAttempt {
+    /// The result of reading the key.
+    pub found: ReadOk,
+    /// The state of the key's fill lease.
+    pub lease: FillLease,
+    /// Present if the caller should [wait for another reader](FillLeases::await_fetch), and then try again.
+    pub waiter: Option<Box<LockWaiter>>,
 }
 
 impl ReadOk {
@@ -105,8 +116,31 @@ impl FillLeases<'_> {
         options: FillOptions,
         deadline: Instant,
     ) -> Result<(ReadOk, FillLease)> {
+        loop {
+            let FillAttempt { found, lease, waiter } =
+                self.try_fill(owner, key, first_read.take(), options, deadline).await?;
+            let Some(mut waiter) = waiter else { return Ok((found, lease)) };
+
+            block_until(options.wait_until, self.await_fetch(key, &mut waiter, deadline)).await?;
+        }
+    }
+
+    /// Like [`Self::fill_unless_fresh`], but leaves the waiting to the caller.
+    ///
+    /// # Errors
+    /// As for [`Self::read_or_fill`].
+    pub async fn try_fill(
+        &self,
+        owner: &str,
+        key: &Key,
+        mut first_read: Option<ReadOk>,
+        options: FillOptions,
+        deadline: Instant,
+    ) -> Result<FillAttempt> {
+        let locks = self.node.locks();
         let lease_key = key.fill_lease();
-        let mut watcher = None;
+        let finished = |found, lease| Ok(FillAttempt { found, lease, waiter: None });
+
         loop {
             // These reads are linearizable, so that a stale replica cannot miss the same value again.
             let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
@@ -115,36 +149,46 @@ impl FillLeases<'_> {
                 None => self.node.read(read, deadline).await?,
             };
             if found.is_fresh(options.refresh) {
-                return Ok((found, FillLease::NotNeeded));
+                return finished(found, FillLease::NotNeeded);
             }
-            let (_, current) =
-                self.node.locks().read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
+
+            let (_, current) = locks.read_lock(&lease_key, deadline).await.map_err(Error::without_outcome)?;
             let Some(current) = current else {
                 match self.acquire_fill_lease(key, owner, &found, options.lease_ttl, deadline).await? {
-                    Some(token) => return Ok((found, FillLease::Granted(token))),
+                    Some(token) => return finished(found, FillLease::Granted(token)),
                     None => continue,
                 }
             };
             if current.owner == Fill::ABSENT {
-                return Ok((found, FillLease::NotNeeded));
+                return finished(found, FillLease::NotNeeded);
             }
-            if found.entry.is_some() || current.owner == UNCACHEABLE || Instant::now() >= options.wait_until {
-                return Ok((found, FillLease::Busy));
+
+            let should_wait =
+                found.entry.is_none() && current.owner != UNCACHEABLE && Instant::now() < options.wait_until;
+            let waiter = should_wait.then(|| Box::new(locks.waiter(&lease_key, current)));
+            return Ok(FillAttempt { found, lease: FillLease::Busy, waiter });
+        }
+    }
+
+    /// Waits until the fill lease that `waiter` has seen has ended, and revokes it if its node is down. The
+    /// wait acquires nothing, so the caller can cancel and resume it at any time.
+    ///
+    /// # Errors
+    /// As for [`Self::read_or_fill`].
+    pub async fn await_fetch(&self, key: &Key, waiter: &mut LockWaiter, deadline: Instant) -> Result<()> {
+        let locks = self.node.locks();
+        let lease = waiter.current.clone();
+        tokio::select! {
+            biased;
+            () = self.await_owner_down(&lease.owner) => {}
+            released = locks.await_release(waiter, deadline) => {
+                return released.map_err(Error::without_outcome);
             }
-            let locks = self.node.locks();
-            let is_abandoned = tokio::select! {
-                biased;
-                () = self.await_owner_down(&current.owner) => true,
-                () = locks.await_lock(&mut watcher, &lease_key, current.free_by(options.wait_until)) => false,
-            };
-            if is_abandoned {
-                match self.renew(key, current.fence, Duration::ZERO, deadline).await {
-                    Err(error) if error.kind != ErrorKind::VersionMismatch => {
-                        return Err(error.without_outcome());
-                    }
-                    _ => {}
-                }
-            }
+        }
+
+        match self.renew(key, lease.fence, Duration::ZERO, deadline).await {
+            Err(error) if error.kind != ErrorKind::VersionMismatch => Err(error.without_outcome()),
+            _ => Ok(()),
         }
     }
 

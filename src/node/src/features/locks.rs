@@ -5,11 +5,13 @@
 //! that it has lost the lock, but its writes carry the token and are checked against the lock in the same
 //! transaction, so late writes are rejected. (M. Kleppmann, "How to do distributed locking", 2016.)
 
+use std::fmt;
 use std::time::Duration;
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
+use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_primitives::mutant;
 use quorate_state::command::{
     AcquireLock, Branch, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
@@ -57,6 +59,26 @@ pub struct LockAcquisition {
     pub wait_until: Instant,
 }
 
+/// The state of a wait for a lock or a fill lease. See [`Locks::await_release`].
+pub struct LockWaiter {
+    key: Key,
+    /// The lock as the last attempt to acquire it has found it.
+    pub(crate) current: LockInfo,
+    watcher: Watcher,
+    is_watching: bool,
+    /// When the lock is read again even without an event.
+    next_read: Instant,
+}
+
+impl fmt::Debug for LockWaiter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockWaiter")
+            .field("key", &self.key)
+            .field("current", &self.current)
+            .finish_non_exhaustive()
+    }
+}
+
 /// The lock and fencing token that guard a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fence {
@@ -84,34 +106,75 @@ impl Locks<'_> {
     /// Acquires a lock, or extends it for its current owner.
     ///
     /// # Errors
-    /// `invalid-value` if the key contains something other than a lock. Otherwise as for [`Node::write`]:
-    /// after an unknown outcome, the owner may hold the lock. A lock that stays busy is no error.
+    /// As for [`Self::try_acquire`]. A lock that stays busy is no error.
     pub async fn acquire(&self, request: &LockAcquisition, deadline: Instant) -> Result<LockResult> {
         let LockAcquisition { key, owner, ttl_ms, wait_until } = request.clone();
-        let acquire = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
-        let mut watcher = None;
+        let acquire = AcquireLock { key, owner, ttl_ms };
+
         loop {
-            let WriteOk { group, time_ms, reply } = self.node.write(acquire.clone(), deadline).await?;
-            let mut current = match reply {
-                Reply::Written(written) => {
-                    let value = written.value.unwrap_or_default();
-                    let lock = LockInfo::parse(&value, written.version, written.deadline, time_ms)?;
-                    return Ok(LockResult::Acquired(lock));
-                }
-                Reply::Found(Some(entry)) => {
-                    LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms)?
-                }
-                other => return Err(refusal(other).group(group)),
+            let current = match self.try_acquire(acquire.clone(), deadline).await? {
+                LockResult::Busy(current) if Instant::now() < wait_until => current,
+                result => return Ok(result),
             };
-            // Waiters only read until the lock is free, so that each renewal does not cost a write for each
-            // of them.
-            while current.owner != request.owner {
-                if Instant::now() >= wait_until {
-                    return Ok(LockResult::Busy(current));
-                }
-                self.await_lock(&mut watcher, &request.key, current.free_by(wait_until)).await;
-                let (_, Some(next)) = self.read_lock(&request.key, deadline).await? else { break };
-                current = next;
+
+            let mut waiter = self.waiter(&acquire.key, current);
+            block_until(wait_until, self.await_release(&mut waiter, deadline)).await?;
+        }
+    }
+
+    /// Makes one attempt to acquire or extend a lock, without waiting for another owner.
+    ///
+    /// # Errors
+    /// `invalid-value` if the TTL exceeds the namespace's maximum, or if the key contains something other
+    /// than a lock. Otherwise as for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
+    pub async fn try_acquire(&self, acquire: AcquireLock, deadline: Instant) -> Result<LockResult> {
+        let WriteOk { group, time_ms, reply } =
+            self.node.write(Command::AcquireLock(acquire), deadline).await?;
+
+        match reply {
+            Reply::Written(written) => {
+                let value = written.value.unwrap_or_default();
+                LockInfo::parse(&value, written.version, written.deadline, time_ms).map(LockResult::Acquired)
+            }
+            Reply::Found(Some(entry)) => {
+                LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms).map(LockResult::Busy)
+            }
+            other => Err(refusal(other).group(group)),
+        }
+    }
+
+    /// Prepares to wait for a lock, which an attempt has just found in the state `current`.
+    pub fn waiter(&self, key: &Key, current: LockInfo) -> LockWaiter {
+        let watch = WatchSpec {
+            namespace: Some(key.namespace()),
+            prefix: Vec::new(),
+            key: Some(key.clone()),
+            values: false,
+            progress_every: WATCH_PROGRESS_DEFAULT,
+        };
+        let watcher = self.node.watches().watch(watch, None);
+        LockWaiter { key: key.clone(), next_read: current.expires_at(), current, watcher, is_watching: false }
+    }
+
+    /// Waits until the owner that `waiter` has seen no longer has the lock. The wait only reads, so a renewal
+    /// costs no write for each waiter, and the caller can cancel and resume it at any time.
+    ///
+    /// # Errors
+    /// As for [`Self::get`], with the outcome "not applied". `deadline` limits the reads, but not the wait.
+    pub async fn await_release(&self, waiter: &mut LockWaiter, deadline: Instant) -> Result<()> {
+        loop {
+            // The lock may be released before the watch begins, so a read follows its beginning too.
+            if waiter.is_watching {
+                let _ = timeout_at(waiter.next_read, waiter.watcher.next()).await;
+            } else {
+                waiter.is_watching = timeout_at(waiter.next_read, waiter.watcher.begin()).await.is_ok();
+            }
+
+            // If the caller cancels this read, the resumed wait must repeat it without another event.
+            waiter.next_read = Instant::now();
+            match self.read_lock(&waiter.key, deadline).await? {
+                (_, Some(lock)) if lock.fence == waiter.current.fence => waiter.next_read = lock.expires_at(),
+                _ => return Ok(()),
             }
         }
     }
@@ -271,24 +334,14 @@ impl Locks<'_> {
             .map_err(|error| error.group(found.group))?;
         Ok((found, Some(current)))
     }
+}
 
-    /// Waits until a lock may be free, but no longer than `until`.
-    pub(crate) async fn await_lock(&self, watcher: &mut Option<Watcher>, key: &Key, until: Instant) {
-        let Some(watcher) = watcher else {
-            let progress_every = WATCH_PROGRESS_DEFAULT;
-            let namespace = Some(key.namespace());
-            let key = Some(key.clone());
-            let prefix = Vec::new();
-            let watch = WatchSpec { namespace, prefix, key, values: false, progress_every };
-            // Return without waiting: the lock may have been released before the watch began, so the caller
-            // must read it again.
-            let _ = timeout_at(until, watcher.insert(self.node.watches().watch(watch, None)).begin()).await;
-            return;
-        };
-        let blocked_at = Instant::now();
-        let _ = timeout_at(until, watcher.next()).await;
-        trace::record(|stats| stats.timings.blocked += blocked_at.elapsed());
-    }
+/// Runs a wait for a lock, but no longer than `until`. The slow log does not count that time.
+pub(crate) async fn block_until(until: Instant, wait: impl Future<Output = Result<()>>) -> Result<()> {
+    let blocked_at = Instant::now();
+    let result = timeout_at(until, wait).await.unwrap_or(Ok(()));
+    trace::record(|stats| stats.timings.blocked += blocked_at.elapsed());
+    result
 }
 
 impl LockInfo {
@@ -299,9 +352,9 @@ impl LockInfo {
         Ok(Self { owner, fence, expires_in_ms, version })
     }
 
-    pub(crate) fn free_by(&self, until: Instant) -> Instant {
-        let expires = Instant::now().checked_add(Duration::from_millis(self.expires_in_ms.saturating_add(1)));
-        expires.map_or(until, |expires| expires.min(until))
+    /// Returns when the lock has expired unless it is renewed, or an earlier time if that is far away.
+    fn expires_at(&self) -> Instant {
+        Instant::now() + Duration::from_millis(self.expires_in_ms.min(TTL_MS_MAX) + 1)
     }
 
     /// Returns the condition that the lock has not changed since it was read.
@@ -310,7 +363,7 @@ impl LockInfo {
     }
 }
 
-/// Returns the error for a reply that a command on a lock gets only if its key contains another value.
+/// Returns the error for a rejected command on a lock, whose TTL is too long or whose key is no lock.
 pub(crate) fn refusal(reply: Reply) -> Error {
     match reply {
         Reply::Rejected(rejection) => Error::not_applied(ErrorKind::InvalidValue, rejection.to_string()),

@@ -20,6 +20,7 @@ mod large_requests;
 mod large_transfers;
 mod limits;
 mod lock_ttl;
+mod lock_waits;
 mod lost_group;
 mod many_arguments;
 mod many_clients;

@@ -77,6 +77,15 @@ pub enum WaitPlan {
     Fill(FillPlan),
 }
 
+impl WaitPlan {
+    /// Returns how long the command may wait. A command that has already waited for a while reduces it.
+    pub fn wait_mut(&mut self) -> &mut Duration {
+        match self {
+            Self::Lock(_, wait) | Self::Fill(FillPlan { wait, .. }) => wait,
+        }
+    }
+}
+
 /// A read that acquires the key's fill lease unless it finds a fresh value. A hit is batched like any other
 /// read.
 #[derive(Debug)]

@@ -8,12 +8,15 @@
 //! ones are *active*: they wait at the leader, and retry after a leader change. The others queue until an
 //! active one finishes.
 //!
-//! `WAIT` and `SHUTDOWN` block in the same way, but on [something else](Awaited) than keys.
+//! `WAIT`, `SHUTDOWN` and the commands that [wait for a lock or a fill lease](crate::waiting) block in the
+//! same way, but on [something else](Awaited) than elements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_cluster::{ClusterNode, FollowerCount};
 use quorate_commands::errors;
@@ -21,6 +24,7 @@ use quorate_commands::planners::collections::block_timeout;
 use quorate_commands::planners::spec::{KeyPositions, Spec};
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
+use quorate_node::LockWaiter;
 use quorate_primitives::key::{Key, NamespaceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -101,6 +105,12 @@ pub(crate) enum Awaited {
     Followers(FollowerCount, usize),
     /// The end of the node's shutdown, which closes the connection.
     Shutdown,
+    /// The release or expiry of a lock.
+    Lock(Box<LockWaiter>),
+    /// The end of another client's fill lease for this key.
+    FillLease(Key, Box<LockWaiter>),
+    /// Only the check that the client is still connected, before another attempt at a lock or a fill lease.
+    NextAttempt,
 }
 
 /// A command that is blocked.
@@ -198,9 +208,23 @@ impl BlockedCommand {
         match (self.final_reply, self.awaited) {
             (Some(error @ Value::Error(_)), _) => error,
             (_, Awaited::Followers(count, _)) => Value::count(count.get()),
-            (_, Awaited::Elements | Awaited::Shutdown) => {
-                Value::err("internal error: another command is blocked")
-            }
+            _ => Value::err("internal error: another command is blocked"),
+        }
+    }
+
+    pub(crate) fn awaits_lock_or_lease(&self) -> bool {
+        matches!(self.awaited, Awaited::Lock(_) | Awaited::FillLease(..) | Awaited::NextAttempt)
+    }
+
+    /// Returns how long a command may still wait for a lock or a fill lease after its next attempt.
+    ///
+    /// # Errors
+    /// The command's reply, if its wait has failed or `CLIENT UNBLOCK … ERROR` has ended it.
+    pub(crate) fn remaining_wait(self) -> Result<Duration, Value> {
+        match (self.final_reply, self.deadline) {
+            (Some(error @ Value::Error(_)), _) => Err(error),
+            (None, Some(deadline)) => Ok(deadline.saturating_duration_since(Instant::now())),
+            _ => Ok(Duration::ZERO),
         }
     }
 
@@ -208,24 +232,37 @@ impl BlockedCommand {
         if let Some(id) = self.queue.take() {
             self.ticket = Some(Box::new(queues.join(id)));
         }
+
         let deadline = self.deadline;
+        let read_deadline = || deadline.unwrap_or_else(Instant::now) + node.request_timeout();
         let woken = async {
             match &mut self.awaited {
                 Awaited::Elements => {}
                 Awaited::Followers(count, required) => {
-                    return Box::pin(node.await_followers(count, *required)).await;
+                    Box::pin(node.await_followers(count, *required)).await;
+                    return Ok(());
                 }
                 Awaited::Shutdown => return std::future::pending().await,
+                // These futures are boxed, so that they do not enlarge the wait of every blocked client.
+                Awaited::Lock(waiter) => {
+                    return node.locks().await_release(waiter, read_deadline()).boxed().await;
+                }
+                Awaited::FillLease(key, waiter) => {
+                    return node.fill_leases().await_fetch(key, waiter, read_deadline()).boxed().await;
+                }
+                Awaited::NextAttempt => return Ok(()),
             }
+
             // The leader reports the deletion of a stream only to active consumers, so one that has queued
             // must look for itself.
             if let Some(ticket) = &mut self.ticket
                 && ticket.activate().await
                 && self.is_consumer
             {
-                return;
+                return Ok(());
             }
             node.blocked_keys().await_elements(&self.keys, self.blocked_at, self.attempted_at).await;
+            Ok(())
         };
         let timed_out = async {
             match deadline {
@@ -233,12 +270,13 @@ impl BlockedCommand {
                 None => std::future::pending().await,
             }
         };
-        let has_timed_out = tokio::select! {
-            () = woken => false,
-            () = timed_out => true,
+
+        let final_reply = tokio::select! {
+            result = woken => result.err().map(Value::from),
+            () = timed_out => Some(Value::NullArray),
         };
-        if has_timed_out {
-            self.finish_with(Value::NullArray);
+        if let Some(reply) = final_reply {
+            self.finish_with(reply);
         }
     }
 
@@ -254,8 +292,6 @@ impl BlockedCommand {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     #[test]

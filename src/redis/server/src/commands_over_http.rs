@@ -198,9 +198,19 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
         if session.client.account.is_evicted() {
             return None;
         }
-        // Blocking commands do not block over HTTP.
-        if let Some(blocked) = &mut session.blocked {
-            blocked.finish_with(Value::NullArray);
+
+        match &mut session.blocked {
+            // The HTTP server drops this future when the client disconnects, which ends the wait.
+            Some(blocked) if blocked.awaits_lock_or_lease() => tokio::select! {
+                biased;
+                () = session.client.killed() => {
+                    blocked.finish_with(Value::err("CLIENT KILL has ended the wait"));
+                }
+                () = blocked.wait(shared.node()?, &shared.blocked) => {}
+            },
+            // The other blocking commands do not block over HTTP.
+            Some(blocked) => blocked.finish_with(Value::NullArray),
+            None => {}
         }
     }
     for _ in at..commands.len() {

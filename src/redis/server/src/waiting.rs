@@ -1,39 +1,99 @@
-//! Executes the commands that may wait for a lock or a fill lease, through the same node API as HTTP.
+//! Attempts the commands that may wait for a lock or a fill lease.
+//!
+//! An attempt never waits for another client. The command [blocks](crate::blocking) between its attempts
+//! instead, so the wait ends with the connection, and nothing is acquired for a client that has left.
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
 use quorate_commands::plan::{FillPlan, ReadReplyBuilder, WaitPlan};
 use quorate_commands::planners::cache::fill_reply;
 use quorate_commands::protocol::Value;
-use quorate_node::{FillLease, FillOptions, LockAcquisition, LockResult, ReadOk};
+use quorate_node::{FillAttempt, FillLease, FillOptions, LockResult, ReadOk};
+use quorate_primitives::outcome::Outcome;
 use quorate_state::command::AcquireLock;
 use tokio::time::Instant;
 
-/// Executes a plan on its own. `found` is the result of the first read of a [`FillPlan`], if a batch has
-/// included it.
-pub(crate) async fn run(node: &ClusterNode, plan: WaitPlan, found: Option<ReadOk>) -> Result<Value> {
-    match plan {
-        WaitPlan::Lock(AcquireLock { key, owner, ttl_ms }, wait) => {
-            let wait_until = Instant::now() + wait;
-            let request = LockAcquisition { key, owner, ttl_ms, wait_until };
-            Ok(match node.locks().acquire(&request, wait_until + node.request_timeout()).await? {
-                LockResult::Acquired(lock) => Value::count(lock.fence),
-                LockResult::Busy(_) => Value::Null,
-            })
+use crate::blocking::{Awaited, BlockedCommand};
+use crate::session::Session;
+
+/// What follows from one attempt.
+enum Attempted {
+    Reply(Value),
+    Wait(Awaited),
+}
+
+/// Makes one attempt, and returns its reply, or `None` if the session is now blocked. `found` is the result
+/// of the first read of a [`FillPlan`], if a batch has included it.
+pub(crate) async fn attempt(
+    node: &ClusterNode,
+    session: &mut Session,
+    mut plan: WaitPlan,
+    found: Option<ReadOk>,
+) -> Option<Value> {
+    let wait = *plan.wait_mut();
+    let wait_until = Instant::now() + wait;
+    let deadline = Instant::now() + node.request_timeout();
+
+    let attempted = match plan {
+        // The connection closes when the command blocks, so it skips the commands behind this one too.
+        _ if !wait.is_zero() && session.client.is_gone() => Ok(Attempted::Wait(Awaited::NextAttempt)),
+        WaitPlan::Lock(acquire, _) => attempt_lock(node, acquire, wait_until, deadline).await,
+        WaitPlan::Fill(fill) => attempt_fill(node, fill, found, wait_until, deadline).await,
+    };
+
+    let awaited = match attempted {
+        Ok(Attempted::Reply(reply)) => return Some(reply),
+        Ok(Attempted::Wait(awaited)) => awaited,
+        // The client's wait may outlast an outage that is longer than the timeout of one attempt.
+        Err(error)
+            if error.outcome != Some(Outcome::Unknown)
+                && (deadline..wait_until).contains(&Instant::now()) =>
+        {
+            Awaited::NextAttempt
         }
-        WaitPlan::Fill(FillPlan { key, lease_ttl, wait, refresh }) => {
-            let options = FillOptions { lease_ttl, wait_until: Instant::now() + wait, refresh };
-            let deadline = options.wait_until + node.request_timeout();
-            let (found, lease) =
-                node.fill_leases().fill_unless_fresh("", &key, found, options, deadline).await?;
-            let token = match lease {
-                FillLease::NotNeeded => Some(0),
-                FillLease::Granted(token) => Some(token),
-                FillLease::Busy => None,
-            };
-            Ok(fill_reply(found.entry, token))
-        }
+        Err(error) => return Some(error.into()),
+    };
+
+    session.blocked = Some(BlockedCommand::without_keys(awaited, Some(wait_until)));
+    None
+}
+
+async fn attempt_lock(
+    node: &ClusterNode,
+    acquire: AcquireLock,
+    wait_until: Instant,
+    deadline: Instant,
+) -> Result<Attempted> {
+    let locks = node.locks();
+    let key = acquire.key.clone();
+
+    Ok(match locks.try_acquire(acquire, deadline).await? {
+        LockResult::Acquired(lock) => Attempted::Reply(Value::count(lock.fence)),
+        LockResult::Busy(_) if Instant::now() >= wait_until => Attempted::Reply(Value::Null),
+        LockResult::Busy(current) => Attempted::Wait(Awaited::Lock(Box::new(locks.waiter(&key, current)))),
+    })
+}
+
+async fn attempt_fill(
+    node: &ClusterNode,
+    FillPlan { key, lease_ttl, refresh, .. }: FillPlan,
+    found: Option<ReadOk>,
+    wait_until: Instant,
+    deadline: Instant,
+) -> Result<Attempted> {
+    let options = FillOptions { lease_ttl, wait_until, refresh };
+    let FillAttempt { found, lease, waiter } =
+        node.fill_leases().try_fill("", &key, found, options, deadline).await?;
+    if let Some(waiter) = waiter {
+        return Ok(Attempted::Wait(Awaited::FillLease(key, waiter)));
     }
+
+    let token = match lease {
+        FillLease::NotNeeded => Some(0),
+        FillLease::Granted(token) => Some(token),
+        FillLease::Busy => None,
+    };
+    Ok(Attempted::Reply(fill_reply(found.entry, token)))
 }
 
 /// Returns the builder of the reply to a [`FillPlan`] whose first read finds a fresh value.

@@ -79,11 +79,27 @@ impl Stream {
 
     /// Waits until the other end has reset the connection. The end of its input is not such an event.
     pub async fn reset(&self) {
+        self.ready(Interest::ERROR).await;
+    }
+
+    /// Waits until the other end has closed or reset the connection, even if some of its input is unread.
+    pub async fn closed(&self) {
+        // Unread input does not satisfy the interest in priority data, but the end of the input does. Only
+        // Linux has that interest, so other systems notice only a reset.
+        #[cfg(target_os = "linux")]
+        let interest = Interest::PRIORITY | Interest::ERROR;
+        #[cfg(not(target_os = "linux"))]
+        let interest = Interest::ERROR;
+
+        self.ready(interest).await;
+    }
+
+    async fn ready(&self, interest: Interest) {
         // An error means that the runtime is shutting down.
         let _ = match self {
-            Self::Plain(tcp) => tcp.ready(Interest::ERROR).await,
-            Self::Tls(tls) => tls.get_ref().0.ready(Interest::ERROR).await,
-            Self::Unix(unix) => unix.ready(Interest::ERROR).await,
+            Self::Plain(tcp) => tcp.ready(interest).await,
+            Self::Tls(tls) => tls.get_ref().0.ready(interest).await,
+            Self::Unix(unix) => unix.ready(interest).await,
             #[cfg(feature = "simulation")]
             Self::Simulated(_) => std::future::pending().await,
         };

@@ -22,7 +22,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -447,6 +447,9 @@ impl Connection {
         while self.has_unsent_output() {
             self.send_when_writable().await?;
         }
+        if self.session.client.is_broken() {
+            return Err(CloseReason::Disconnected);
+        }
         if self.read_deadline.is_some() {
             return unblock_at_shutdown(blocked).map(|()| None);
         }
@@ -455,21 +458,22 @@ impl Connection {
         let parser = &self.parser;
         let input = &mut self.input;
         let input_charge = &mut self.input_charge;
-        let disconnected = poll_fn(|cx| {
+        let disconnected = async {
             while input.len() < read_ahead_max {
-                match ready!(receive::poll_receive(stream, parser, input, read_ahead_max, cx)) {
+                match poll_fn(|cx| receive::poll_receive(stream, parser, input, read_ahead_max, cx)).await {
                     Ok(1..) => input_charge.grow_to(input.len()),
-                    Ok(0) | Err(_) => return Poll::Ready(()),
+                    Ok(0) | Err(_) => return,
                 }
             }
-            Poll::Pending
-        });
+            // The rest of a long pipeline stays in the socket, so no read would reach the end of the input.
+            stream.closed().await;
+        };
         let client = self.session.client.clone();
         let subscriptions = &mut self.session.subscriptions;
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
         let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
         tokio::select! {
-            // An attempt for a client that has left would lose the element that it pops.
+            // An attempt for a client that has left would lose the element or the lock that it takes.
             biased;
             () = disconnected => return Err(CloseReason::Disconnected),
             signal = signals => match signal {

@@ -89,7 +89,9 @@ pub(crate) async fn execute_run(
     let start = RunStart::new(session, &frames[at]);
     let replies_at = out.len();
     let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
+    let mut caching = None;
     if let Some(tracking) = &mut session.tracking {
+        caching = tracking.caching;
         let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
@@ -104,6 +106,10 @@ pub(crate) async fn execute_run(
     executor.invalidate_uncached(out);
     session.decoded_charge.set(0);
     let stats = trace::end_request();
+    // `CLIENT CACHING` applies to every attempt of a blocked command, because the last one reads the value.
+    if let Some(tracking) = session.tracking.as_mut().filter(|_| next == at) {
+        tracking.caching = caching;
+    }
     if session.tracking.is_some() {
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
@@ -322,7 +328,7 @@ impl Executor<'_> {
                             self.resume_after(completed);
                         }
                         Box::pin(self.send_slow_read(row, results, shape, fill, out)).await;
-                        return completed + 1;
+                        return if self.session.blocked.is_some() { completed } else { completed + 1 };
                     }
                     read_reply(&self.context, results, shape)
                 }

@@ -276,6 +276,14 @@ impl Executor<'_> {
             self.guard().check_plan(spec, arguments, &self.context, plan)?;
             route = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
+
+        // Each attempt of a blocked command is planned anew, but its wait must not start again.
+        if let Ok(Plan::Wait(plan)) = &mut planned
+            && let Some(blocked) = self.session.blocked.take()
+        {
+            *plan.wait_mut() = blocked.remaining_wait()?;
+        }
+
         match planned {
             Err(error) => return Err(error),
             Ok(_) if route == Route::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),

@@ -33,7 +33,7 @@ impl Executor<'_> {
     }
 
     /// Writes the reply to a read that is heavy, or that has missed and needs a `fill`. No later reply may be
-    /// written if this leaves a `large_reply` in the session.
+    /// written if this leaves a `large_reply` in the session, or blocks it.
     pub(super) async fn send_slow_read(
         &mut self,
         row: Option<usize>,
@@ -56,7 +56,10 @@ impl Executor<'_> {
             }
             Ok(None) if let Some(fill) = fill => {
                 let first = results.into_iter().flatten().next();
-                waiting::run(self.node, WaitPlan::Fill(*fill), first).await.unwrap_or_else(Value::from)
+                match waiting::attempt(self.node, self.session, WaitPlan::Fill(*fill), first).await {
+                    Some(reply) => reply,
+                    None => return,
+                }
             }
             Ok(None) => self.build_read_reply(results, builder).await,
             Err(error) => errors::to_reply(&error),

@@ -128,9 +128,7 @@ impl Executor<'_> {
                 }
                 return Some(self.execute_on_overlay(command, &frame).await);
             }
-            Plan::Wait(plan) => {
-                return Some(waiting::run(node, plan, None).await.unwrap_or_else(Value::from));
-            }
+            Plan::Wait(plan) => return waiting::attempt(node, self.session, plan, None).await,
             Plan::Keyspace(keyspace) => {
                 return Some(keyspace::run(node, &context, self.session, keyspace).await);
             }
