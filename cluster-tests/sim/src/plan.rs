@@ -205,6 +205,8 @@ pub struct Plan {
     pub replication_factor: usize,
     /// Heartbeat, shortest and longest election timeout, ms.
     pub timing_ms: [u64; 3],
+    /// Other timeouts, which each process uses instead with a probability of a half, as in a rolling restart.
+    pub other_timing_ms: Option<[u64; 3]>,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
     /// The interval between snapshots, in seconds.
@@ -281,6 +283,7 @@ impl Plan {
             groups: random.random_range(1..=3),
             replication_factor: if random.random_bool(0.5) { 3 } else { nodes as usize },
             timing_ms: one_of(random, &[[100, 300, 500], [100, 300, 500], [20, 100, 200], [30, 100, 400]]),
+            other_timing_ms: None,
             snapshot_log: one_of(random, &[2 << 10, 8 << 10, 64 << 10, 64 << 20]),
             snapshot_interval: random.random_range(1..=20),
             sync_ns: one_of(random, &[(MS / 10, MS), (MS, 3 * MS), (MS / 10, 20 * MS)]),

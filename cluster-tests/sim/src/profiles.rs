@@ -29,6 +29,10 @@ pub enum Profile {
     Refusals,
     /// Voters that restart immediately, while the leader is isolated and a candidate is campaigning.
     Restarts,
+    /// Nodes have different timeouts, which change when they restart. Leaders are isolated.
+    MixedTimeouts,
+    /// Like `restarts`, but a voter may come back with other timeouts.
+    ChangedTimeouts,
     /// Frequent power loss on a majority, while clients write with pauses, so that the last write before the
     /// failure is usually an acknowledged one.
     PowerLoss,
@@ -123,6 +127,8 @@ impl Profile {
             Self::Elections => "elections",
             Self::Refusals => "refusals",
             Self::Restarts => "restarts",
+            Self::MixedTimeouts => "mixed-timeouts",
+            Self::ChangedTimeouts => "changed-timeouts",
             Self::PowerLoss => "power-loss",
             Self::Members => "members",
             Self::Snapshots => "snapshots",
@@ -292,6 +298,23 @@ impl Plan {
             },
             Profile::Restarts => Self {
                 faults: vec![Fault::ForgetfulVoter],
+                clients: 33,
+                pinned_readers: 9,
+                fault_interval_ns: 2000 * MS,
+                ..quick
+            },
+            Profile::MixedTimeouts => Self {
+                faults: vec![Fault::IsolateLeader, Fault::RefuseLeader, Fault::Kill, Fault::Transfer],
+                other_timing_ms: Some([30, 100, 300]),
+                clients: 33,
+                pinned_readers: 9,
+                fault_interval_ns: 700 * MS,
+                fault_duration_ns: 2000 * MS,
+                ..quick
+            },
+            Profile::ChangedTimeouts => Self {
+                faults: vec![Fault::ForgetfulVoter],
+                other_timing_ms: Some([30, 100, 200]),
                 clients: 33,
                 pinned_readers: 9,
                 fault_interval_ns: 2000 * MS,

@@ -18,6 +18,7 @@ mod configured;
 mod control_plane;
 mod followers;
 mod health;
+mod lease_record;
 pub mod limits;
 mod load_stats;
 mod membership;

@@ -28,7 +28,6 @@ use raft_store::{CopyGate, SnapshotPreloads};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster_node::ClusterNode;
-use crate::configured;
 use crate::control_plane::ControlPlane;
 use crate::membership::copy_check;
 use crate::membership::own_address::announced;
@@ -37,6 +36,7 @@ use crate::recovery::finish::finish_recovery;
 use crate::recovery::lost_wal::{boot_id, open_log};
 use crate::shutdown::leave_groups;
 use crate::start_progress::{StartPhase, StartProgress};
+use crate::{configured, lease_record};
 
 /// The resources that a node needs to start, besides its configuration.
 pub(crate) struct Opened {
@@ -142,6 +142,7 @@ impl ClusterNode {
             loads: Arc::new(loads),
             install_permit: Arc::new(Semaphore::new(1)),
             raft: Arc::new(raft.validate().context("Raft settings")?),
+            lease_terms: lease_record::begin(&config, &mut identity),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(config.snapshot_rate)),
             plan,
             copy_gate: Arc::new(CopyGate::new(plan.heap_bytes_max, plan.resident_bytes_max)),
@@ -212,6 +213,7 @@ impl ControlPlane {
         self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
+        self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());
         let groups = storage.clone();
         let transport = storage.transport.clone();

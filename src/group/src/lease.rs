@@ -1,11 +1,15 @@
 //! Leader leases: voters promise not to elect another leader for a while, and the leader may then serve reads
 //! without a quorum round.
 //!
-//! In openraft, every voter promises a lease with every append. Five things are missing
+//! In openraft, every voter promises a lease with every append. Six things are missing
 //! (`docs/design/reads.md`):
 //!
 //! - A restarted voter has forgotten its promises. For one lease after the last moment at which it could have
 //!   made one, it grants no ordinary vote and starts no election ([`VoteHoldOff`]).
+//! - Nodes can have different timeouts, for example during a rolling restart. Each response to an append
+//!   therefore states how long the voter's promise lasts, and the leader trusts no more than that
+//!   ([`LeaseDemand::promised_since`]). A voter keeps its promises even if it restarts with a shorter lease
+//!   ([`LeaseTerms`]).
 //! - Clocks drift, so a leader serves reads only during four fifths of its lease ([`read_age`]).
 //! - openraft's clock stops while the machine is suspended, so after a suspend a quorum must confirm the
 //!   leader before it trusts a lease again ([`SuspendDetector`]).
@@ -17,8 +21,8 @@
 //!
 //! # Why a lease read is linearizable
 //! - A majority promised not to follow another leader for one lease from the moment it received an append.
-//!   That append was sent less than four fifths of a lease ago, so there is no other leader when the clock is
-//!   read.
+//!   That append was sent less than four fifths of the shortest of those leases ago, so there is no other
+//!   leader when the clock is read.
 //! - Only a leadership transfer overrides promises. The leader records it before any voter learns of it, and
 //!   checks that record after reading the clock. The delayed vote requests of an earlier leader's transfer
 //!   override promises too. But this leader serves reads only once a majority has its first entry, and that
@@ -39,6 +43,7 @@
 //! another append that requests a lease could be acknowledged, so such appends are rejected during that
 //! window.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -56,6 +61,23 @@ use crate::leadership::recovery::Recovery;
 use crate::limits::{LEASE_DEMAND_DURATION, LEASE_DEMAND_PRECISION, SUSPEND_TOLERANCE_MS};
 use crate::log_floor::LogFloor;
 
+/// What this node promises to leaders, given the promises of its earlier processes.
+#[derive(Debug, Clone, Copy)]
+pub struct LeaseTerms {
+    /// The duration that this node states in its responses to appends. It is at most the node's own lease,
+    /// and the node's next process must honour it.
+    pub promised: Duration,
+    /// The time by which every promise of an earlier process has ended.
+    pub earlier_promises_end: Instant,
+}
+
+impl LeaseTerms {
+    /// Returns the terms of a node that has never had a longer lease than this one.
+    pub fn unchanged(lease: Duration) -> Self {
+        Self { promised: lease, earlier_promises_end: Instant::now() }
+    }
+}
+
 /// The vote hold-off: the period after a restart in which a voter grants no ordinary vote and starts no
 /// election.
 #[derive(Debug, Clone, Copy)]
@@ -65,9 +87,10 @@ pub(crate) struct VoteHoldOff {
 
 impl VoteHoldOff {
     /// Returns the hold-off of a replica that has a vote on disk, and so may have promised a lease before
-    /// `since`.
-    pub(crate) fn after_restart(since: Instant, lease: Duration) -> Self {
-        Self { until: Some(since + lease) }
+    /// `since`, either in this process or in an earlier one with other settings.
+    pub(crate) fn after_restart(since: Instant, lease: Duration, terms: LeaseTerms) -> Self {
+        mutant!(ForgetLongerLease => return Self { until: Some(since + lease) });
+        Self { until: Some(terms.earlier_promises_end.max(since + lease)) }
     }
 
     /// Returns an empty hold-off, for a replica that has never been part of the group.
@@ -165,9 +188,14 @@ impl LeaderLease {
     /// If not, a read round may still find it valid, since openraft may know of newer acknowledgements.
     pub(crate) fn is_valid(&self, leadership: &Leadership) -> bool {
         let since = self.demand.record_read();
-        // Appends sent before `since` may not have requested a lease.
-        let age_max = read_age(self.lease).min(since.elapsed());
+        let now = Instant::now();
         let Some((leader, age)) = leadership.acknowledged() else { return false };
+
+        // The age was measured after `now`, so the append was sent at this time or slightly later.
+        let Some(sent) = now.checked_sub(age) else { return false };
+        // Appends sent before `since` may not have requested a lease.
+        let age_max = read_age(self.demand.promised_since(sent)).min(now.duration_since(since));
+
         // The other conditions are checked after the time was read, so that they cover everything that
         // happened before.
         age < age_max
@@ -245,9 +273,11 @@ impl Drop for VotePermit {
     }
 }
 
-/// Tracks whether a leader requests leases from its voters.
+/// Tracks whether a leader requests leases from its voters, and for how long they promise them.
 #[derive(Debug)]
 pub(crate) struct LeaseDemand {
+    /// This node's own lease. The leader never trusts a longer promise, because its own vote counts too.
+    lease: Duration,
     state: RwLock<DemandState>,
     /// The highest commit index that any append has contained.
     announced_commit: AtomicU64,
@@ -260,12 +290,40 @@ struct DemandState {
     last: Instant,
     /// The last leadership that was transferred. Its leases must no longer be trusted.
     transferred: Option<LeaderId>,
+    /// Each promised duration that is shorter than this node's lease, with the time at which a response last
+    /// stated it.
+    short_promises: BTreeMap<Duration, Instant>,
 }
 
 impl LeaseDemand {
-    pub(crate) fn new() -> Self {
-        let state = DemandState { since: None, last: Instant::now(), transferred: None };
-        Self { state: RwLock::new(state), announced_commit: AtomicU64::new(0) }
+    pub(crate) fn new(lease: Duration) -> Self {
+        let state = DemandState {
+            since: None,
+            last: Instant::now(),
+            transferred: None,
+            short_promises: BTreeMap::new(),
+        };
+        Self { lease, state: RwLock::new(state), announced_commit: AtomicU64::new(0) }
+    }
+
+    /// Records the duration that a replica has promised in a response. Must be called before openraft sees
+    /// that response, because openraft then counts it as an acknowledgement.
+    pub(crate) fn record_promise(&self, promised: Duration) {
+        mutant!(TrustOwnLease => return);
+        if promised < self.lease {
+            self.state.write().short_promises.insert(promised, Instant::now());
+        }
+    }
+
+    /// Returns the duration that every response since `sent` has promised. The acknowledgements of the
+    /// requests that were sent from that time on are among those responses.
+    pub(crate) fn promised_since(&self, sent: Instant) -> Duration {
+        for (&promised, &received) in &self.state.read().short_promises {
+            if received >= sent {
+                return promised;
+            }
+        }
+        self.lease
     }
 
     /// Records a commit index. Must be called before any follower learns of it.
@@ -352,10 +410,32 @@ mod tests {
     fn vote_hold_off_lasts_one_lease_after_restart() {
         let now = Instant::now();
         let hour = Duration::from_secs(3600);
-        assert!(VoteHoldOff::after_restart(now, hour).is_active());
-        assert!(!VoteHoldOff::after_restart(now, Duration::ZERO).is_active());
-        assert_eq!(VoteHoldOff::after_restart(now, hour).until(), Some(now + hour), "opening may take long");
+        let hold_off = |lease| VoteHoldOff::after_restart(now, lease, LeaseTerms::unchanged(lease));
+        assert!(hold_off(hour).is_active());
+        assert!(!hold_off(Duration::ZERO).is_active());
+        assert_eq!(hold_off(hour).until(), Some(now + hour), "opening may take long");
         assert!(!VoteHoldOff::none().is_active());
+    }
+
+    #[test]
+    fn vote_hold_off_covers_the_longer_lease_of_an_earlier_process() {
+        let now = Instant::now();
+        let terms = LeaseTerms { promised: LEASE, earlier_promises_end: now + 2 * LEASE };
+        assert_eq!(VoteHoldOff::after_restart(now, LEASE, terms).until(), Some(now + 2 * LEASE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_trusts_the_shortest_promise_since_an_append_was_sent() {
+        let demand = LeaseDemand::new(LEASE);
+        let mut sent = Vec::new();
+        for promised in [LEASE / 4, LEASE / 2, LEASE * 2] {
+            sent.push(Instant::now());
+            demand.record_promise(promised);
+            advance(LEASE / 10).await;
+        }
+
+        let trusted: Vec<Duration> = sent.into_iter().map(|sent| demand.promised_since(sent)).collect();
+        assert_eq!(trusted, [LEASE / 4, LEASE / 2, LEASE]);
     }
 
     const LEASE: Duration = Duration::from_millis(500);
@@ -399,7 +479,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_demand_expires_and_restarts() {
-        let demand = LeaseDemand::new();
+        let demand = LeaseDemand::new(LEASE);
         assert!(!demand.requests_lease(), "there has been no lease read");
         let since = demand.record_read();
         advance(LEASE_DEMAND_DURATION / 2).await;
@@ -413,7 +493,7 @@ mod tests {
 
     #[tokio::test]
     async fn transfer_invalidates_only_that_leaderships_lease() {
-        let demand = LeaseDemand::new();
+        let demand = LeaseDemand::new(LEASE);
         let [first, second] = [3, 5].map(|term| LeaderId { term, node_id: 1 });
         assert!(!demand.is_transferred(first));
         demand.record_transfer(first);

@@ -90,6 +90,7 @@ pub use key_stats::{KeyAccesses, KeyStats};
 pub use latch::{Contended, LatchTicket, ReplicaLatches};
 pub use leader_progress::watch_leader_progress;
 pub use leadership::divergence::Divergence;
+pub use lease::LeaseTerms;
 pub use log_floor::{LogFloor, clear, stored_log_end};
 pub use manual_repair::{ManualRepairs, RemovedKey, SkippedCommand};
 pub use membership::{ChangeError, Members};
@@ -138,6 +139,8 @@ pub struct GroupDeps {
     pub copy_gate: Arc<CopyGate>,
     /// openraft's settings.
     pub raft: Arc<openraft::Config>,
+    /// The leases that this node promises, and has promised before it restarted.
+    pub lease_terms: LeaseTerms,
     /// The rate limit for all snapshots that this node sends.
     pub snapshot_throttle: Arc<SnapshotThrottle>,
     /// Append latencies of followers.

@@ -97,7 +97,7 @@ impl Group {
         let commit_guard = machine.commit_guard();
         let rejected_snapshots = machine.rejected_snapshots();
         let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
-        let demand = Arc::new(LeaseDemand::new());
+        let demand = Arc::new(LeaseDemand::new(deps.lease()));
         let own_campaigns = Arc::new(OwnCampaigns::default());
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
         let pre_votes = PreVoteFilter::new(deps.node, deps.transport.clone());
@@ -124,7 +124,7 @@ impl Group {
         let has_voted = vote.is_some();
         mutant!(VoteAtOnce => let has_voted = false);
         let vote_hold_off = if has_voted {
-            VoteHoldOff::after_restart(closed_since, deps.lease())
+            VoteHoldOff::after_restart(closed_since, deps.lease(), deps.lease_terms)
         } else {
             VoteHoldOff::none()
         };
@@ -152,7 +152,9 @@ impl Group {
         };
         let monitor = deps.transport.task_monitor();
         let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
-        let inbound = Arc::new(Inbound::new(leadership.clone(), vote_hold_off, election.clone(), pre_votes));
+        let promised = deps.lease_terms.promised;
+        let inbound =
+            Arc::new(Inbound::new(leadership.clone(), promised, vote_hold_off, election.clone(), pre_votes));
         let batcher =
             Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
         let tick = ticker::tick(leadership.clone(), batcher.clone(), deps.roles.subscribe());

@@ -60,6 +60,8 @@ pub(crate) struct Machine {
     /// The minimum and maximum sync latency, in ns.
     pub(crate) sync_ns: (u64, u64),
     pub(crate) config: Config,
+    /// Two sets of the heartbeat and the election timeouts, in ms, of which each new process gets one.
+    pub(crate) timings_ms: Option<[[u64; 3]; 2]>,
     is_disk_full: bool,
     process_state: ProcessState,
     /// When the sync in progress completes.
@@ -90,6 +92,7 @@ impl Machine {
             snapshots: FaultySnapshots::default(),
             sync_ns: (0, 0),
             config,
+            timings_ms: None,
             is_disk_full: false,
             process_state: ProcessState::Off,
             synced_ns: None,
@@ -107,6 +110,14 @@ impl Machine {
         }
         self.network.power_on(self.number);
         self.starts += 1;
+
+        if let Some(timings_ms) = self.timings_ms {
+            let config = &mut self.config;
+            [config.heartbeat, config.election_min, config.election_max] =
+                timings_ms[self.random.random_range(0..timings_ms.len())];
+            self.trace.event(format!("node {} has a lease of {} ms", self.number, config.election_max));
+        }
+
         let _world = simulation::enter(self.clock.clone());
         self.process_state = match Process::start(self) {
             Ok(process) => ProcessState::Running(process),

@@ -103,6 +103,7 @@ impl Cluster {
         let mut machine =
             Machine::new(config, clock, seed.stream("machine"), self.network.clone(), self.trace.clone());
         machine.sync_ns = self.plan.sync_ns;
+        machine.timings_ms = self.plan.other_timing_ms.map(|other| [self.plan.timing_ms, other]);
         self.machines.insert(number, machine);
     }
 

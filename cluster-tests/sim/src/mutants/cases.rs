@@ -113,16 +113,20 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::ForwardTwice, 12, Profile::CoordinatorCrash),
     case(Mutant::AcceptOldNamespace, 40, Profile::Namespaces),
     case(Mutant::RemoveByHeartbeats, 10, Profile::StuckVoter),
+    case(Mutant::TrustOwnLease, 40, Profile::MixedTimeouts),
+    case(Mutant::ForgetLongerLease, 100, Profile::ChangedTimeouts),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 26] = [
+pub(super) const PROFILES: [Profile; 28] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
     Profile::Elections,
     Profile::Refusals,
     Profile::Restarts,
+    Profile::MixedTimeouts,
+    Profile::ChangedTimeouts,
     Profile::PowerLoss,
     Profile::Members,
     Profile::Snapshots,

@@ -205,6 +205,10 @@ catalogue! {
         "a leader confirms a read with the voters from before a membership change that it has sent",
     85 IgnoreAnnouncedCommit "ignore-announced-commit"
         "a read index does not cover the commit index that the leader has sent to a follower",
+    86 TrustOwnLease "trust-own-lease"
+        "a leader trusts a lease for its own duration, although a voter has promised a shorter one",
+    87 ForgetLongerLease "forget-longer-lease"
+        "a voter that restarts with a shorter lease does not wait for the longer one that it has promised",
 }
 
 impl Mutant {

@@ -249,17 +249,23 @@ impl Reads {
         let (raft, LeaderLease { lease, demand, suspend_detector }) =
             (&self.leadership.raft, &self.leader_lease);
         let since = demand.record_read();
+        let now = Instant::now();
+        let oldest_sent = now.checked_sub(*lease).unwrap_or(since).max(since);
+        let promised = demand.promised_since(oldest_sent);
+
         // Appends sent before `since` may not have requested a lease.
-        let age = read_age(*lease).min(since.elapsed());
+        let age = read_age(promised).min(now.duration_since(since));
         let within_lease = LinearizerOption::new(Some(age), false).with_wait_timeout(Duration::ZERO);
-        // Suspends and gaps in lease requests are checked after the lease, so that these checks cover
-        // everything that happened before and during the lease check.
+        // Suspends, gaps in lease requests and shorter promises are checked after the lease, so that these
+        // checks cover everything that happened before and during the lease check.
         if let Ok(index) = read_index(raft, within_lease).await
             && suspend_detector.no_suspend_since()
             && demand.is_unbroken(since)
+            && demand.promised_since(oldest_sent) == promised
         {
             return Ok(index);
         }
+
         let began = SuspendDetector::since_now();
         let index = heartbeat_round(raft, self.leadership.transport.longest_round_trip()).await?;
         suspend_detector.renew(&began);

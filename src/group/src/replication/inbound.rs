@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
-use quorate_primitives::codec::{DecodeError, Decoder};
+use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
 use quorate_primitives::{NodeId, task};
 use quorate_transport::peer::{Responder, Service};
 use raft_store::messages;
@@ -48,14 +48,16 @@ pub(crate) struct Inbound {
 }
 
 impl Inbound {
+    /// Starts to handle appends. Each response states that a lease of this replica lasts for `promised`.
     pub(crate) fn new(
         leadership: Leadership,
+        promised: Duration,
         vote_hold_off: VoteHoldOff,
         election: Election,
         pre_votes: PreVoteFilter,
     ) -> Self {
         let (appends, queue) = mpsc::channel(APPENDS_QUEUED_MAX);
-        task::spawn(apply_appends(leadership.clone(), queue));
+        task::spawn(apply_appends(leadership.clone(), promised, queue));
         let last_append = pre_votes.last_append.clone();
         Self { leadership, vote_hold_off, election, appends, last_append, pre_votes }
     }
@@ -187,7 +189,8 @@ fn respond(responder: Responder, yes: bool) {
     responder.send(Bytes::from_static(if yes { &election::YES } else { &election::NO }));
 }
 
-async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedAppend>) {
+async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mpsc::Receiver<QueuedAppend>) {
+    let promised_ms = promised.as_millis() as u64;
     let mut pipeline = Pipeline::new();
     loop {
         tokio::select! {
@@ -211,6 +214,7 @@ async fn apply_appends(leadership: Leadership, mut queue: mpsc::Receiver<QueuedA
                     responder.send(wire::encode(|out| {
                         messages::put_append_response(out, &response);
                         out.push(leadership.applied.awaits_commits().into());
+                        put_u64(out, promised_ms);
                     }));
                 }
                 Err(error) => tracing::debug!(%error, "append failed"),

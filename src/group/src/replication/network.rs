@@ -210,14 +210,17 @@ impl GroupClient {
             put_value(out, &header);
             messages::put_append(out, &request);
         });
+
         let began = Instant::now();
         let result = self.call(wire::APPEND, body).await;
         mutant!(DiscardLateHeartbeats => if self.heartbeats && began.elapsed() > crate::mutants::HEARTBEAT_INTERVAL {
             return Err(rpc_error(CallError::Lost("response timed out".into())));
         });
         self.appends.counts.lock().count(entries, result.is_ok(), began.elapsed());
-        let read = |input: &mut Decoder| Ok((messages::append_response(input)?, input.bool()?));
-        let (response, awaits_commits) = wire::decode(result?, read).map_err(malformed)?;
+
+        let read = |input: &mut Decoder| Ok((messages::append_response(input)?, input.bool()?, input.u64()?));
+        let (response, awaits_commits, promised_ms) = wire::decode(result?, read).map_err(malformed)?;
+        self.network.demand.record_promise(Duration::from_millis(promised_ms));
         self.awaits_commits.send_if_modified(|known| replace(known, awaits_commits) != awaits_commits);
         Ok(response)
     }
@@ -233,7 +236,12 @@ impl GroupClient {
         let sender = SnapshotSender { group, node, target: self.target, transport, outgoing, throttle };
         let mut arrived = 0;
         let error = match sender.send(&vote, snapshot, &mut arrived).await {
-            Ok(vote) => return Ok(SnapshotResponse::new(vote)),
+            Ok(vote) => {
+                // openraft counts this response as an acknowledgement, but the follower has promised no
+                // lease.
+                self.network.demand.record_promise(Duration::ZERO);
+                return Ok(SnapshotResponse::new(vote));
+            }
             Err(SendError::Call(error)) => rpc_error(error),
             Err(error) => RPCError::Network(NetworkError::new(&error)),
         };

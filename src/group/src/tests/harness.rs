@@ -75,13 +75,19 @@ impl TestGroup {
 
     /// `nodes` nodes, of which the first three are voters and have a leader.
     pub(super) async fn start(nodes: u64, raft: openraft::Config) -> Self {
+        Self::start_with(nodes, |_| raft.clone()).await
+    }
+
+    /// Like [`Self::start`], with other settings for each node.
+    pub(super) async fn start_with(nodes: u64, settings: impl Fn(NodeId) -> openraft::Config) -> Self {
         let dir = quorate_test_dir::tempdir().unwrap();
-        let raft = Arc::new(raft.validate().unwrap());
         let mut replicas = BTreeMap::new();
         for node in 1..=nodes {
             let node_dir = dir.path().join(node.to_string());
-            replicas.insert(node, Replica::start(node, node_dir, raft.clone()).await);
+            let raft = Arc::new(settings(node).validate().unwrap());
+            replicas.insert(node, Replica::start(node, node_dir, raft).await);
         }
+
         let rig = Self { replicas, _dir: dir };
         rig.heal();
         rig.at(1).members().initialize(&VOTERS.into()).await.unwrap();
@@ -313,6 +319,7 @@ impl Replica {
             snapshots,
             loads,
             install_permit,
+            lease_terms: crate::LeaseTerms::unchanged(Duration::from_millis(raft.election_timeout_max)),
             raft,
             snapshot_throttle: throttle,
             appends,

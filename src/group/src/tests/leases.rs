@@ -140,3 +140,20 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     assert!(!reader.is_finished(), "{:?}", reader.await);
     reader.abort();
 }
+
+/// In a rolling restart that raises the timeouts, the leader may be the only node that has the new ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn leader_trusts_no_longer_lease_than_its_voters_have_promised() {
+    const LEADER: NodeId = 1;
+    let settings = |node| if node == LEADER { crate::settings(40, 10_000, 20_000) } else { with_lease(1000) };
+    let rig = TestGroup::start_with(3, settings).await;
+    assert_eq!(rig.leader().await, LEADER);
+
+    let register = Register::default();
+    register.grow(&rig, &[LEADER]).await;
+    until("the leader has a lease", || rig.at(LEADER).reads().leads_by_lease()).await;
+
+    rig.isolate(LEADER);
+    register.grow(&rig, &rig.others(&[LEADER])).await;
+    assert!(!rig.at(LEADER).reads().leads_by_lease(), "its own lease would last for 16 s");
+}

@@ -37,6 +37,9 @@ pub struct NodeIdentity {
     /// not start while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<String>,
+    /// The longest lease that this node may have promised and that may not have ended yet, in ms.
+    #[serde(default)]
+    pub lease_ms: Option<u64>,
     /// Whether the leader of the meta group has confirmed that the node was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
@@ -183,6 +186,7 @@ impl IdentityFile {
             cluster: None,
             address: OwnAddress::default(),
             original: None,
+            lease_ms: None,
             is_removed: false,
             floors: BTreeMap::new(),
             repairs: ManualRepairs::default(),
@@ -214,6 +218,14 @@ impl IdentityFile {
             membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
         self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
+    }
+
+    /// Durably replaces [`NodeIdentity::lease_ms`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_lease_ms(&mut self, lease_ms: u64) -> anyhow::Result<()> {
+        self.set(NodeIdentity { lease_ms: Some(lease_ms), ..self.identity.clone() })
     }
 
     /// Durably replaces [`NodeIdentity::address`].

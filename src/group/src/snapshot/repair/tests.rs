@@ -48,6 +48,7 @@ impl Disk {
             loads: Arc::default(),
             install_permit: Arc::new(Semaphore::new(1)),
             raft: settings(50, 250, 500).into(),
+            lease_terms: crate::LeaseTerms::unchanged(std::time::Duration::from_millis(500)),
             snapshot_throttle: Arc::new(SnapshotThrottle::new(u64::MAX)),
             appends: Arc::default(),
             roles: tokio::sync::watch::Sender::default(),
