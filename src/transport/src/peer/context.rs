@@ -17,6 +17,7 @@ use super::Lane;
 use super::liveness::EventLoop;
 use super::network_backend::Net;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
+use super::quarantine::Quarantine;
 use super::stats::Counters;
 use super::status::StatusExchange;
 use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
@@ -32,6 +33,7 @@ pub(super) struct TransportContext {
     pub(super) heartbeat: Duration,
     pub(super) event_loop: EventLoop,
     pub(super) status: StatusExchange,
+    pub(super) quarantine: Quarantine,
     /// The runtime of the liveness lane, once liveness has started.
     pub(super) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes, or its control lane goes down.
@@ -54,6 +56,7 @@ impl TransportContext {
             heartbeat,
             event_loop: EventLoop::default(),
             status: StatusExchange::new(node, random::bits64(), heartbeat),
+            quarantine: Quarantine::default(),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),

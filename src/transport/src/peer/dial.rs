@@ -160,9 +160,17 @@ async fn greet(
         FrameKind::Refuse => {
             return Err(DialError::Refused(String::from_utf8_lossy(&response.body).into_owned()));
         }
+        FrameKind::DuplicatedNodes => {
+            context.quarantine.receive(response).map_err(CloseReason::from)?;
+            return Err(HandshakeError::Duplicated(context.node).into());
+        }
         other => return Err(CloseReason::Unexpected(other).into()),
     };
+
     welcome.accept(hello, context.cluster())?;
+    if context.is_same_cluster(welcome.cluster) && context.quarantine.contains(welcome.node) {
+        return Err(HandshakeError::Duplicated(welcome.node).into());
+    }
     Ok(welcome)
 }
 
@@ -204,7 +212,7 @@ async fn send_call(
         let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
-            FrameKind::Keepalive | FrameKind::Pong => {}
+            FrameKind::Keepalive | FrameKind::Pong | FrameKind::Challenge | FrameKind::DuplicatedNodes => {}
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),
             other => return Err(lost(CloseReason::Unexpected(other))),
         }

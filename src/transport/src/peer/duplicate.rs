@@ -1,4 +1,5 @@
-//! Finds another process that runs as this node, in this node's cluster.
+//! Identity queries: finds out which process listens at an address, and whether another process runs as this
+//! node in this node's cluster.
 //!
 //! ```text
 //! query     a hello
@@ -31,6 +32,17 @@ pub struct Duplicate {
     pub addr: String,
     /// The node at that address, if it has relayed the query.
     pub relay: Option<NodeId>,
+}
+
+/// The process that listens at an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Occupant {
+    /// Its node id.
+    pub node: NodeId,
+    /// Whether it is the process that has sent the query.
+    pub is_this_process: bool,
+    /// The id of its cluster, if it belongs to one and this node does not belong to the same.
+    pub other_cluster: Option<u128>,
 }
 
 /// The response to an identity query.
@@ -102,6 +114,17 @@ pub(super) async fn find(context: &TransportContext, addrs: &BTreeSet<String>) -
         }
     }
     None
+}
+
+/// Queries one address. The caller limits the time.
+pub(super) async fn occupant(context: &TransportContext, addr: &str) -> Option<Occupant> {
+    let other = query(context, &FirstHop::direct(addr)).await.ok()?;
+    let is_in_other_cluster = other.cluster != 0 && other.cluster != context.cluster();
+    Some(Occupant {
+        node: other.node,
+        is_this_process: other.process == context.status.process,
+        other_cluster: is_in_other_cluster.then_some(other.cluster),
+    })
 }
 
 async fn query(context: &TransportContext, hop: &FirstHop) -> Result<ProcessIdentity, DialError> {

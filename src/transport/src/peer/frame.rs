@@ -43,10 +43,17 @@ pub(super) enum FrameKind {
     IdentityQuery,
     /// The response to `IdentityQuery`.
     Identity,
+    /// Requests proof that the process at the other end still runs. The call number identifies the request.
+    Challenge,
+    /// The response to the `Challenge` with the same call number.
+    ChallengeResponse,
+    /// Lists the nodes that have run in two processes. It replaces `Welcome` if the dialling end is one of
+    /// them.
+    DuplicatedNodes,
 }
 
 impl FrameKind {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 19] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -63,6 +70,9 @@ impl FrameKind {
         Self::ReverseHello,
         Self::IdentityQuery,
         Self::Identity,
+        Self::Challenge,
+        Self::ChallengeResponse,
+        Self::DuplicatedNodes,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {
@@ -92,6 +102,8 @@ pub(super) enum FrameError {
     BadFragment,
     #[error("a malformed status message")]
     BadStatus,
+    #[error("a malformed {0:?} frame")]
+    BadBody(FrameKind),
 }
 
 impl PeerFrame {

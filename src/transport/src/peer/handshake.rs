@@ -35,6 +35,8 @@ pub(super) enum HandshakeError {
     Node { is: NodeId, expected: NodeId },
     #[error("cannot relay to node {to}: {why}")]
     Relay { to: NodeId, why: String },
+    #[error("node {0} has run in two processes at once, so its cluster refuses it")]
+    Duplicated(NodeId),
     #[error("malformed handshake message")]
     Malformed,
 }

@@ -27,7 +27,7 @@ use super::options::{
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, relay};
+use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, quarantine, relay};
 use crate::admission::{ConnectionAdmission, Ticket};
 use crate::tls::AcceptError;
 
@@ -244,6 +244,11 @@ async fn respond_to_hello(
     let checked = check_hello(shared, frame, welcome).await;
     let response = match &checked {
         Ok(_) => PeerFrame::control(FrameKind::Welcome, welcome.to_bytes()),
+        Err(HandshakeError::Duplicated(node))
+            if let Some(refusal) = shared.context.quarantine.refusal_of(*node) =>
+        {
+            refusal
+        }
         Err(mismatch) => PeerFrame::control(FrameKind::Refuse, Bytes::from(mismatch.to_string())),
     };
     stream.write_all(&response.to_bytes()).await?;
@@ -259,6 +264,10 @@ async fn check_hello(
     let hello = Hello::from_bytes(frame.body)?;
     hello.accept(welcome.node, welcome.cluster)?;
     let is_member = shared.context.is_same_cluster(hello.cluster);
+    if is_member && shared.context.quarantine.contains(hello.node) {
+        return Err(HandshakeError::Duplicated(hello.node));
+    }
+
     let purpose = match frame.kind {
         FrameKind::Hello => ConnectionPurpose::Calls,
         _ if !is_member => {
@@ -298,9 +307,12 @@ impl InboundConnection {
     fn new(shared: Arc<TransportShared>, hello: Hello, handler: Arc<dyn Handler>) -> Self {
         let connection = shared.last_connection.fetch_add(1, Ordering::Relaxed) + 1;
         let outbox = Arc::new(Outbox::new());
-        let Hello { node, lane, .. } = hello;
-        shared.inbound.lock().insert(connection, AcceptedPeer { node, lane, outbox: Arc::clone(&outbox) });
-        Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(hello.cluster) }
+        let Hello { node, lane, cluster, .. } = hello;
+        let accepted = AcceptedPeer { node, lane, outbox: Arc::clone(&outbox), cluster, response: None };
+        shared.inbound.lock().insert(connection, accepted);
+        quarantine::check_new_connection(&shared, node);
+
+        Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(cluster) }
     }
 
     fn receive_status(&self, body: Bytes) -> Result<(), CloseReason> {
@@ -324,6 +336,11 @@ impl InboundConnection {
     fn joined(&self, body: &[u8]) -> Result<(), CloseReason> {
         let cluster = u128::from_le_bytes(body.try_into().map_err(|_| HandshakeError::Malformed)?);
         *self.cluster.lock() = cluster;
+        if let Some(accepted) = self.shared.inbound.lock().get_mut(&self.connection) {
+            accepted.cluster = cluster;
+        }
+        quarantine::check_new_connection(&self.shared, self.node);
+
         Ok(same_cluster(self.shared.context.cluster(), cluster)?)
     }
 }
@@ -360,6 +377,9 @@ impl ConnectionEnd for InboundConnection {
             FrameKind::Call if self.lane != Lane::Liveness => {}
             FrameKind::Status => return self.receive_status(frame.body),
             FrameKind::Cluster => return self.joined(&frame.body),
+            FrameKind::ChallengeResponse => {
+                return Ok(quarantine::record_response(&self.shared, self.connection, frame)?);
+            }
             other => return Err(CloseReason::Unexpected(other)),
         }
         // Either node may have joined a cluster since the hello.

@@ -34,7 +34,7 @@ use super::pending_calls::{CallResult, Pending, result_of};
 use super::routes::Route;
 use super::send_queue::SendQueue;
 use super::stats::PeerStats;
-use super::{CallError, Lane, Service};
+use super::{CallError, Lane, Service, quarantine};
 use crate::limits::{PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_MAX};
 
 /// Whether later calls on the same link may overtake a large call.
@@ -142,7 +142,7 @@ impl Link {
     }
 
     /// Closes the open connection, if there is one, and connects again.
-    fn redial(&self) {
+    pub(super) fn redial(&self) {
         self.state.lock().must_redial = true;
         self.wake.notify_one();
     }
@@ -376,7 +376,8 @@ impl Link {
         }
         state.phase = LinkPhase::Connected;
         state.announced = announced;
-        state.must_redial = false;
+        // The peer may have been quarantined since the handshake.
+        state.must_redial = quarantine::excludes(&self.context, self.node);
         self.announce(&mut state);
         true
     }
@@ -473,6 +474,11 @@ impl super::connection::ConnectionEnd for Link {
                 let status = self.context.status.receive(self.node, self.lane, false, frame.body)?;
                 self.detector.record_status(&self.context, status.flags.is_stalled, status.excused);
             }
+            FrameKind::Challenge => {
+                self.state.lock().queue.push_first(quarantine::respond(&self.context, &frame));
+                self.wake.notify_one();
+            }
+            FrameKind::DuplicatedNodes => self.context.quarantine.receive(frame)?,
             other => return Err(CloseReason::Unexpected(other)),
         }
         Ok(())

@@ -17,6 +17,7 @@
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
+//! - A node that is found to run in two processes at once is refused for good.
 
 mod connection;
 mod context;
@@ -36,6 +37,7 @@ mod network_backend;
 mod options;
 mod peers;
 mod pending_calls;
+mod quarantine;
 mod relay;
 mod responder;
 mod routes;
@@ -59,13 +61,14 @@ use quorate_runtime::task_supervision::TaskMonitor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub use self::duplicate::Duplicate;
+pub use self::duplicate::{Duplicate, Occupant};
 pub use self::failure_detector_state::{Evidence, Health, PeerState};
 use self::frame::HEADER_BYTES;
 use self::handshake::Hello;
 use self::link::CallOrder;
 pub use self::network_backend::Net;
 use self::options::Tuning;
+pub use self::quarantine::DuplicatedNodes;
 pub use self::responder::Responder;
 pub use self::routes::{Connectivity, LinkReport, PeerLink, Route};
 use self::shared_state::TransportShared;
@@ -177,6 +180,27 @@ impl Transport {
         tokio::time::timeout(timeout, duplicate::find(&self.shared.context, addrs)).await.ok()?
     }
 
+    /// Returns which process listens at `addr`, or `None` if no node responds there within `timeout`.
+    pub async fn occupant(&self, addr: &str, timeout: Duration) -> Option<Occupant> {
+        tokio::time::timeout(timeout, duplicate::occupant(&self.shared.context, addr)).await.ok()?
+    }
+
+    /// Sets the address by which peers name this process if they find a second one with its node id.
+    pub fn set_own_address(&self, address: String) {
+        self.shared.context.quarantine.own_address.get_or_init(|| address);
+    }
+
+    /// Refuses these nodes from now on, in addition to those that the transport detects or learns of.
+    pub fn quarantine(&self, nodes: DuplicatedNodes) {
+        self.shared.context.quarantine.add(nodes);
+    }
+
+    /// Returns the nodes that are refused because they have run in two processes at once. If this node is
+    /// among them, it has no connections any more.
+    pub fn watch_duplicated(&self) -> watch::Receiver<DuplicatedNodes> {
+        self.shared.context.quarantine.nodes.subscribe()
+    }
+
     /// Starts to serve peers. Only the first call has an effect, and none after [`Self::shutdown`].
     pub fn serve(&self, handler: Arc<dyn Handler>) {
         let shared = &self.shared;
@@ -187,6 +211,7 @@ impl Transport {
         shared.is_serving.send_replace(true);
         let in_reverse = inbound::serve_in_reverse(shared.clone(), handler);
         shared.context.spawn_essential("reverse connections", in_reverse);
+        shared.context.spawn_essential("quarantine", quarantine::enforce(shared.clone()));
         self.accept();
         shared.context.spawn_essential("heartbeats", failure_detector::run_heartbeats(shared.clone()));
         let statuses = liveness::send_statuses(shared.clone(), Handle::current().metrics());

@@ -88,6 +88,15 @@ impl Peers {
         }
     }
 
+    /// Closes the open connections to some peers. Their links then try to connect again.
+    pub(super) fn disconnect(&self, is_affected: impl Fn(NodeId) -> bool) {
+        for (_, peer) in self.0.read().iter().filter(|(node, _)| is_affected(**node)) {
+            for link in peer.links() {
+                link.redial();
+            }
+        }
+    }
+
     pub(super) fn shut_down(&self) {
         for peer in std::mem::take(&mut *self.0.write()).into_values() {
             peer.close("this node is shutting down");

@@ -119,6 +119,12 @@ impl Outbox {
         self.state.lock().queue.set_status(status, &self.wake);
     }
 
+    /// Queues a control frame ahead of the responses, whatever the limits of the queue.
+    pub(super) fn send_first(&self, frame: PeerFrame) {
+        self.state.lock().queue.push_first(frame);
+        self.wake.notify_one();
+    }
+
     pub(super) fn signal(&self, kind: FrameKind) {
         self.state.lock().queue.signal(kind, &self.wake);
     }

@@ -16,6 +16,7 @@ use super::context::TransportContext;
 use super::network_backend::PeerListener;
 use super::options::{RELAYED_CONNECTIONS_MAX, Tuning};
 use super::peers::Peers;
+use super::quarantine::ChallengeResponse;
 use super::responder::{Outbox, Responder};
 use super::{CallError, CallOrigin, Handler, Lane, Service, TransportConfig};
 
@@ -39,6 +40,10 @@ pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
     pub(super) lane: Lane,
     pub(super) outbox: Arc<Outbox>,
+    /// The cluster id that the peer announced last.
+    pub(super) cluster: u128,
+    /// The peer's response to the newest challenge that it has responded to.
+    pub(super) response: Option<ChallengeResponse>,
 }
 
 impl TransportShared {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 use super::super::frame::{FrameKind, PeerFrame};
-use super::super::{Duplicate, Net, Transport, TransportConfig};
+use super::super::handshake::Hello;
+use super::super::{CallError, Duplicate, Net, Transport, TransportConfig};
 use super::harness::*;
 
 const CLUSTER: u128 = HELLO.cluster;
@@ -86,4 +87,67 @@ async fn peer_of_a_starting_node_is_welcomed_only_once_it_serves() {
     assert_eq!(node.stats().inbound, 0);
     node.serve(echo());
     assert_eq!(peer.read().await.unwrap().kind, FrameKind::Welcome);
+}
+
+async fn member(node: u64) -> Transport {
+    let transport = starting(node, CLUSTER).await;
+    transport.set_own_address(transport.local_addr().to_string());
+    transport.serve(echo());
+    transport
+}
+
+fn is_duplicated(node: u64, seen_by: &Transport) -> bool {
+    seen_by.watch_duplicated().borrow().contains_key(&node)
+}
+
+#[tokio::test]
+async fn two_running_processes_are_refused_by_a_node_that_has_seen_only_one() {
+    let [original, copy, witness, other] =
+        [member(1).await, member(1).await, member(2).await, member(3).await];
+    introduce(&other, 2, &witness);
+    introduce(&other, 1, &original);
+    introduce(&original, 2, &witness);
+    for (from, to) in [(&other, 2), (&other, 1), (&original, 2)] {
+        call(from, to, "hello").await.unwrap();
+    }
+
+    introduce(&copy, 2, &witness);
+    // The call opens the connection, and may or may not end before the witness closes that.
+    let _ = call(&copy, 2, "hello").await;
+    until(|| [&original, &copy, &witness, &other].into_iter().all(|node| is_duplicated(1, node))).await;
+    let mut addresses = [&original, &copy].map(|process| process.local_addr().to_string());
+    addresses.sort();
+    assert_eq!(other.watch_duplicated().borrow()[&1], addresses);
+
+    copy.shutdown().await;
+    until(|| !other.reaches(1) && !original.reaches(2)).await;
+    let refusal = other.call_addr(&original.local_addr().to_string(), 0, "hello".into(), LONG).await;
+    assert!(matches!(refusal, Err(CallError::Refused(_))), "{refusal:?}");
+}
+
+#[tokio::test]
+async fn late_response_of_a_previous_process_proves_no_duplicate() {
+    let witness = member(2).await;
+    let (mut previous, _) = Raw::hello(&witness, Hello { node: 1, ..HELLO }).await;
+    until(|| witness.stats().inbound == 1).await;
+
+    let restarted = member(1).await;
+    introduce(&restarted, 2, &witness);
+    call(&restarted, 2, "hello").await.unwrap();
+    call(&restarted, 2, "its response to the challenge has arrived").await.unwrap();
+
+    // The previous process had responded to the first challenge, which was sent before the restart.
+    let response = |challenge: u64| {
+        let mut body = Vec::new();
+        quorate_primitives::codec::put_value(&mut body, &(challenge, 77_u64, "previous"));
+        PeerFrame::control(FrameKind::ChallengeResponse, body.into())
+    };
+    previous.write(response(1)).await;
+    previous.write(PeerFrame::control(FrameKind::Call, "late".into())).await;
+    while previous.read().await.unwrap().kind != FrameKind::Response {}
+    assert!(!is_duplicated(1, &witness));
+
+    // Only a running process can respond to the second one.
+    previous.write(response(2)).await;
+    until(|| is_duplicated(1, &witness)).await;
 }

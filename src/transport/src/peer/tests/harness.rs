@@ -148,7 +148,7 @@ impl Raw {
     pub(super) async fn read(&mut self) -> Option<PeerFrame> {
         loop {
             let frame = self.reader.read(&mut self.stream, FRAME_BYTES_MAX).await.ok()?;
-            if !matches!(frame.kind, FrameKind::Keepalive | FrameKind::Status) {
+            if !matches!(frame.kind, FrameKind::Keepalive | FrameKind::Status | FrameKind::Challenge) {
                 return Some(frame);
             }
         }

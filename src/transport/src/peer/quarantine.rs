@@ -1,0 +1,175 @@
+//! Detects a node that runs in two processes at once, and excludes both from the cluster
+//! (`docs/design/membership.md`).
+//!
+//! Each of the processes may have voted or acknowledged entries without the other's knowledge, so Raft can
+//! trust neither. A message from another process proves nothing, because it may be a late one from before a
+//! restart. So whenever a peer opens a connection, this node sends a *challenge* on all connections of that
+//! peer. Two processes have run at once if each responds to a challenge that was sent after the other had
+//! connected.
+//!
+//! The node is then *duplicated* for good. Every node that knows this refuses its connections, and passes the
+//! knowledge on to its own peers, so no quorum is needed. The layer above stores it on disk.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use quorate_primitives::NodeId;
+use quorate_primitives::codec::{Decoder, put_value};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::context::TransportContext;
+use super::frame::{FrameError, FrameKind, PeerFrame};
+use super::shared_state::{AcceptedPeer, TransportShared};
+
+/// The nodes that have run in two processes at once, each with the peer addresses of those processes.
+pub type DuplicatedNodes = BTreeMap<NodeId, [String; 2]>;
+
+/// What this node knows about duplicated nodes.
+#[derive(Debug, Default)]
+pub(super) struct Quarantine {
+    /// The address by which this process is named if it turns out to be a duplicate.
+    pub(super) own_address: OnceLock<String>,
+    pub(super) nodes: watch::Sender<DuplicatedNodes>,
+}
+
+/// A process's proof that it was running after a challenge had been sent.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct ChallengeResponse {
+    /// The number of the newest connection that the challenger had accepted when it sent the challenge.
+    challenge: u64,
+    process: u64,
+    address: String,
+}
+
+impl Quarantine {
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.nodes.borrow().contains_key(&node)
+    }
+
+    /// Adds nodes. None is ever removed, because ids are not reused.
+    pub(super) fn add(&self, more: DuplicatedNodes) {
+        self.nodes.send_if_modified(|nodes| {
+            let before = nodes.len();
+            for (node, addresses) in more {
+                nodes.entry(node).or_insert(addresses);
+            }
+            nodes.len() > before
+        });
+    }
+
+    /// Adds the nodes of a [`FrameKind::DuplicatedNodes`] frame.
+    pub(super) fn receive(&self, frame: PeerFrame) -> Result<(), FrameError> {
+        self.add(decode(frame)?);
+        Ok(())
+    }
+
+    /// Returns the frame that tells a node why it is refused. It names only that node, because a handshake
+    /// has little space.
+    pub(super) fn refusal_of(&self, node: NodeId) -> Option<PeerFrame> {
+        let addresses = self.nodes.borrow().get(&node)?.clone();
+        Some(encode(FrameKind::DuplicatedNodes, &DuplicatedNodes::from([(node, addresses)])))
+    }
+}
+
+/// Returns whether this node must not communicate with `peer`, because one of the two is duplicated.
+pub(super) fn excludes(context: &TransportContext, peer: NodeId) -> bool {
+    context.quarantine.contains(peer) || context.quarantine.contains(context.node)
+}
+
+/// Challenges all connections of a peer that has just opened one, and tells it of the duplicated nodes.
+pub(super) fn check_new_connection(shared: &TransportShared, node: NodeId) {
+    let inbound = shared.inbound.lock();
+    let challenge = PeerFrame {
+        call: shared.last_connection.load(Ordering::Relaxed),
+        ..PeerFrame::control(FrameKind::Challenge, Bytes::new())
+    };
+
+    for peer in inbound.values().filter(|peer| peer.node == node && is_member(&shared.context, peer)) {
+        peer.outbox.send_first(challenge.clone());
+        inform_or_close(&shared.context, peer);
+    }
+}
+
+/// Returns this process's response to a challenge.
+pub(super) fn respond(context: &TransportContext, challenge: &PeerFrame) -> PeerFrame {
+    let response = ChallengeResponse {
+        challenge: challenge.call,
+        process: context.status.process,
+        address: context.quarantine.own_address.get().cloned().unwrap_or_default(),
+    };
+    encode(FrameKind::ChallengeResponse, &response)
+}
+
+/// Records the response that has arrived on an accepted connection, and quarantines its node if another
+/// connection has a response from another process that was running at the same time.
+pub(super) fn record_response(
+    shared: &TransportShared,
+    connection: u64,
+    frame: PeerFrame,
+) -> Result<(), FrameError> {
+    let response: ChallengeResponse = decode(frame)?;
+    let mut inbound = shared.inbound.lock();
+    let Some(peer) = inbound.get_mut(&connection) else { return Ok(()) };
+    let node = peer.node;
+
+    // A challenge overtakes the frames that are still queued, so responses can arrive out of order.
+    if peer.response.as_ref().is_none_or(|known| known.challenge < response.challenge) {
+        peer.response = Some(response.clone());
+    }
+
+    for (&other_connection, other) in inbound.iter().filter(|(_, other)| other.node == node) {
+        let Some(other) = &other.response else { continue };
+        let ran_at_once = response.challenge >= other_connection && other.challenge >= connection;
+        if ran_at_once && other.process != response.process {
+            let mut addresses = [other.address.clone(), response.address.clone()];
+            addresses.sort();
+            shared.context.quarantine.add(DuplicatedNodes::from([(node, addresses)]));
+        }
+    }
+    Ok(())
+}
+
+/// Closes the connections of each node that turns out to be duplicated, and informs the other peers. Never
+/// returns.
+pub(super) async fn enforce(shared: Arc<TransportShared>) {
+    let context = &shared.context;
+    let mut changes = context.quarantine.nodes.subscribe();
+    changes.mark_changed();
+
+    while changes.changed().await.is_ok() {
+        shared.peers.disconnect(|node| excludes(context, node));
+        for peer in shared.inbound.lock().values().filter(|peer| is_member(context, peer)) {
+            inform_or_close(context, peer);
+        }
+    }
+}
+
+/// The id of a node outside this cluster means nothing here, so such a node is neither challenged nor
+/// refused.
+fn is_member(context: &TransportContext, peer: &AcceptedPeer) -> bool {
+    context.is_same_cluster(peer.cluster)
+}
+
+/// A duplicated peer learns the reason when it connects again, from [`Quarantine::refusal_of`].
+fn inform_or_close(context: &TransportContext, peer: &AcceptedPeer) {
+    let nodes = context.quarantine.nodes.borrow().clone();
+    if excludes(context, peer.node) {
+        peer.outbox.close();
+    } else if !nodes.is_empty() {
+        peer.outbox.send_first(encode(FrameKind::DuplicatedNodes, &nodes));
+    }
+}
+
+fn encode(kind: FrameKind, value: &impl Serialize) -> PeerFrame {
+    let mut body = Vec::new();
+    put_value(&mut body, value);
+    PeerFrame::control(kind, body.into())
+}
+
+fn decode<T: DeserializeOwned>(frame: PeerFrame) -> Result<T, FrameError> {
+    Decoder::new(frame.body).value().map_err(|_| FrameError::BadBody(frame.kind))
+}
