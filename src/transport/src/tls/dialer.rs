@@ -56,10 +56,15 @@ impl Dialer {
     /// [`io::ErrorKind::InvalidInput`] if `host` is neither a host name nor an address. Otherwise the error
     /// of the handshake, for example if the server's certificate is not trusted or not valid for `host`.
     pub async fn dial(&self, tcp: TcpStream, host: &str) -> io::Result<Box<TlsStream>> {
-        let name = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        let name = ServerName::try_from(name.to_owned())
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{host}: {error}")))?;
+        let name = server_name(host)?;
         let stream = TlsConnector::from(self.config.clone()).connect(name, tcp).await?;
         Ok(Box::new(TlsStream::Client(stream)))
     }
+}
+
+/// Parses a host name, or an IP address with or without brackets.
+pub(super) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+    let name = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    ServerName::try_from(name.to_owned())
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, format!("{host}: {error}")))
 }

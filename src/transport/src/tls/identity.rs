@@ -1,14 +1,16 @@
 //! A TLS identity: the certificate in use for new handshakes, with hot reload.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use quorate_config::TlsFiles;
 use quorate_runtime::clock::wall_ms;
 use rustls::ServerConfig;
+use rustls::client::verify_server_name;
+use rustls::server::ParsedCertificate;
 
 use super::certificate::Certificate;
-use super::dialer::Dialer;
+use super::dialer::{Dialer, server_name};
 use super::files::Contents;
 use super::metrics::{Reload, TlsMetrics};
 use super::{TlsError, rustls_config};
@@ -49,6 +51,8 @@ pub struct Identity {
     current: RwLock<Arc<CurrentIdentity>>,
     /// Why the current TLS files were rejected. Kept so that the reason is logged only once.
     refused: Mutex<Option<String>>,
+    /// The address for which every reloaded certificate must be valid, once the one in use is.
+    address: OnceLock<String>,
     pub(super) metrics: Arc<TlsMetrics>,
 }
 
@@ -67,7 +71,18 @@ impl Identity {
             tracing::error!(certificate = %files.cert.display(), "the certificate has expired; handshakes will fail");
         }
         let current = RwLock::new(Arc::new(current));
-        Ok(Self { audience, files, current, refused: Mutex::default(), metrics })
+        Ok(Self { audience, files, current, refused: Mutex::default(), address: OnceLock::new(), metrics })
+    }
+
+    /// Checks that peers which connect to `address`, given as `host:port`, accept the certificate's names.
+    /// After a success, a reload refuses any certificate that would fail this check.
+    ///
+    /// # Errors
+    /// [`TlsError::WrongHost`] if the certificate is not valid for the host.
+    pub fn require_address(&self, address: &str) -> Result<(), TlsError> {
+        self.current.read().check_address(&self.files, address)?;
+        self.address.get_or_init(|| address.to_owned());
+        Ok(())
     }
 
     /// Loads files that have changed. New handshakes use them, and existing connections stay as they are. If
@@ -96,6 +111,10 @@ impl Identity {
             let reason = "it has expired already".to_owned();
             return Err(TlsError::Content { path: self.files.cert.clone(), reason });
         }
+        if let Some(address) = self.address.get() {
+            new.check_address(&self.files, address)?;
+        }
+
         *self.current.write() = Arc::new(new);
         Ok(true)
     }
@@ -154,6 +173,19 @@ impl CurrentIdentity {
             }
         };
         Ok(Self { contents, server: Arc::new(server), dialer, not_after_s })
+    }
+
+    fn check_address(&self, files: &TlsFiles, address: &str) -> Result<(), TlsError> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let first = &self.contents.chain(files)?[0];
+        let parsed = ParsedCertificate::try_from(first)
+            .map_err(|source| TlsError::Unusable { path: files.cert.clone(), source })?;
+        if server_name(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()) {
+            return Ok(());
+        }
+
+        let names = Certificate::of(first).map(|certificate| certificate.names).unwrap_or_default();
+        Err(TlsError::WrongHost { path: files.cert.clone(), address: address.to_owned(), names })
     }
 }
 

@@ -64,6 +64,20 @@ pub enum TlsError {
         /// The error of rustls.
         source: rustls::Error,
     },
+    /// The certificate is not valid for the address at which peers connect to this node.
+    #[error(
+        "{}: the certificate is valid for {names:?}, but this node advertises the peer address {address}, so no \
+         peer could connect to it; use a certificate for that host, or correct --advertise-peer",
+        path.display()
+    )]
+    WrongHost {
+        /// The file of the certificate.
+        path: PathBuf,
+        /// The advertised peer address.
+        address: String,
+        /// The host names and IP addresses in the certificate.
+        names: Vec<String>,
+    },
     /// No CA file is configured. Peers need one to verify each other.
     #[error("{}: no CA file is configured for this certificate", .0.display())]
     NoCa(PathBuf),
