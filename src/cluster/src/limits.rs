@@ -23,9 +23,6 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a seed may take to respond.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a new node that agreed to bootstrap a cluster with one node refuses to do so with others.
-pub const BOOTSTRAP_PROMISE: Duration = Duration::from_secs(5);
-
 /// How long an operator's accepted membership change waits for its group to have a leader with a quorum
 /// again.
 pub const CHANGE_LEADER_WAIT: Duration = Duration::from_secs(15);

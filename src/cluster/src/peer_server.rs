@@ -10,7 +10,7 @@ use quorate_transport::peer::{CallOrigin, Handler, Responder, Service};
 
 use crate::admin::AdminHandler as _;
 use crate::control_plane::ControlPlane;
-use crate::membership::bootstrap::Applicant;
+use crate::membership::seeds::Applicant;
 
 /// Passes the requests of peers to the node, as long as the node exists.
 pub(crate) struct PeerHandler(pub(crate) Weak<ControlPlane>);
@@ -37,7 +37,7 @@ impl ControlPlane {
                 responder.send(rpc::json(&self.bootstrap.handle_probe(&rpc::from_json::<Applicant>(&body)?)))
             }
             rpc::BOOTSTRAP_PREPARE => {
-                responder.send(rpc::json(&self.bootstrap.promise_to(rpc::from_json(&body)?)))
+                respond_json(responder, self.bootstrap.clone().handle_prepare(rpc::from_json(&body)?))
             }
             rpc::BOOTSTRAP_COMMIT => {
                 respond_json(responder, self.bootstrap.clone().handle_bootstrap(rpc::from_json(&body)?))

@@ -158,10 +158,13 @@ pub struct Config {
     pub log_keys: bool,
     /// The failure zone, used for replica placement and shown to operators.
     pub zone: String,
+    /// The name that other nodes must have too when this node bootstraps a cluster with them, joins through
+    /// them or admits them. `None` matches only `None`.
+    pub cluster_name: Option<String>,
     /// Peer addresses used to bootstrap the cluster, to join it, or to rediscover it after an address change.
     pub seeds: Vec<String>,
-    /// Bootstrap a new cluster once this many empty nodes have found each other. 0: only join an existing
-    /// cluster.
+    /// Bootstrap a new cluster once this many empty nodes, and more than half of the seeds, have found each
+    /// other. 0: only join the cluster of other nodes.
     pub bootstrap_expect: usize,
     /// The number of data groups of a new cluster. 0: automatic, following the number of nodes.
     pub groups: u32,
@@ -269,6 +272,7 @@ impl Default for Config {
             slow_log: 100,
             log_keys: false,
             zone: String::new(),
+            cluster_name: None,
             seeds: Vec::new(),
             bootstrap_expect: 0,
             groups: 0,

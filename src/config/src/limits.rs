@@ -31,3 +31,6 @@ pub const SYNC_WITHIN_MS_MAX: u64 = 1000;
 pub const THREADS_MAX: usize = 1024;
 /// Maximum number of HTTP connections to a node.
 pub const HTTP_CONNECTIONS_MAX: usize = 16_384;
+
+/// The longest cluster name, in bytes. It is the limit of a DNS name, from which cluster names often derive.
+pub const CLUSTER_NAME_BYTES_MAX: usize = 253;

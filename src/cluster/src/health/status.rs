@@ -298,7 +298,7 @@ impl Status {
     /// does not count, because the fault may be this node's.
     pub fn needs_stopped_peers(&self) -> bool {
         if self.storage.cluster_id().is_none() {
-            return self.storage.config().bootstrap_expect > 1
+            return self.storage.config().bootstrap_expect > 0
                 && self.storage.bootstrap_wait.lock().is_some();
         }
         let is_stopped = |node: &&NodeId| {

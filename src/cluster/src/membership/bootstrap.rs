@@ -1,10 +1,14 @@
 //! Cluster bootstrap and joining. A fresh node discovers others through its seeds, and either bootstraps a
 //! new cluster with them or joins their existing one.
 //!
-//! Bootstrap has two phases, so that a node can never end up in two clusters. The node with the lowest id
-//! first requests a promise from every other node (`BOOTSTRAP_PREPARE`). Only if all of them promise does it
-//! commit the bootstrap (`BOOTSTRAP_COMMIT`). Each node persists the plan before doing anything else, so any
-//! initial node can complete the bootstrap after a crash.
+//! Bootstrap is a two-phase commit, so that a node never takes part in two. The *coordinator*, which is the
+//! node with the lowest id, requests a promise from every other initial node (`BOOTSTRAP_PREPARE`). Only if
+//! all of them promise does it commit the bootstrap (`BOOTSTRAP_COMMIT`). Each node persists the plan before
+//! doing anything else, so any initial node can complete the bootstrap after a crash.
+//!
+//! A promise is stored on disk and never expires, because its coordinator may have committed. It ends only
+//! when that coordinator reports that it has no cluster and is not coordinating. [`SeedSurvey`] chooses the
+//! initial nodes so that the promises of two bootstraps must conflict.
 //!
 //! A node with `--auto-id` may have lost its volume. It therefore bootstraps only if all seeds are fresh, and
 //! when it joins, it replaces the members that have its peer address (`docs/design/membership.md`).
@@ -14,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::NodeSpec;
@@ -24,6 +29,7 @@ use quorate_node::catalog::store::{MetadataChange, MetadataStore};
 use quorate_node::errors::conflict;
 use quorate_node::limits::META_TIMEOUT;
 use quorate_node::metadata::{BootstrapPlan, META_GROUP, NodeRecord, random_id};
+use quorate_node::storage::identity::BootstrapCoordinator;
 use quorate_node::storage::{ClusterMembership, NodeIdentity, Storage};
 use quorate_node::{Node, rpc};
 use quorate_primitives::key::DEFAULT_NAMESPACE;
@@ -33,11 +39,11 @@ use quorate_transport::peer::CallError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
 
+use super::seeds::{Applicant, ProbeResponse, SeedSurvey, name_mismatch};
 use crate::admin::json_response;
 use crate::admin_requests::JsonResponse;
-use crate::limits::{BOOTSTRAP_PROMISE, JOIN_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
+use crate::limits::{JOIN_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT};
 use crate::placement::groups_for;
 use crate::start_progress::{StartPhase, StartProgress};
 
@@ -51,9 +57,9 @@ pub struct Bootstrap {
     reconcile_soon: Arc<Notify>,
     /// The tasks that are aborted when the node stops.
     tasks: Arc<Mutex<Vec<AbortHandle>>>,
-    /// The node whose bootstrap this fresh node has promised to join, and when the promise expires.
-    promise: Mutex<Option<(NodeId, Instant)>>,
-    /// Locked while this node bootstraps or joins a cluster.
+    /// The reason why this node takes part in no bootstrap, as of its last probes.
+    objection: Mutex<Objection>,
+    /// Locked while this node coordinates a bootstrap, makes a promise or accepts a plan.
     bootstrap_lock: tokio::sync::Mutex<()>,
 }
 
@@ -64,13 +70,14 @@ impl Bootstrap {
         reconcile_soon: Arc<Notify>,
         tasks: Arc<Mutex<Vec<AbortHandle>>>,
     ) -> Self {
+        let has_seeds = !node.storage().config().seeds.is_empty();
         Self {
             storage: node.storage().clone(),
             metadata: node.metadata_store().clone(),
             me,
             reconcile_soon,
             tasks,
-            promise: Mutex::default(),
+            objection: Mutex::new(has_seeds.then(|| "it has not contacted its seeds yet".to_owned())),
             bootstrap_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -79,6 +86,7 @@ impl Bootstrap {
         Applicant {
             spec: self.me.clone(),
             store: self.storage.store_id(),
+            cluster_name: self.storage.config().cluster_name.clone(),
             bootstrap_expect: self.storage.config().bootstrap_expect,
             replaces: self.storage.config().auto_id,
         }
@@ -86,139 +94,117 @@ impl Bootstrap {
 
     /// Probes the seeds until this node has bootstrapped or joined a cluster. Errors are fatal.
     async fn find_cluster(self: Arc<Self>) -> anyhow::Result<()> {
-        loop {
-            if self.storage.cluster_id().is_some() {
-                return Ok(());
-            }
-            let mut fresh = BTreeMap::from([(self.storage.id, self.applicant())]);
-            let mut missing = Vec::new();
-            for seed in self.storage.config().seeds.iter().filter(|&seed| *seed != self.me.peer) {
-                let obstacle = match self.probe(seed).await {
-                    Ok(ProbeResponse::InCluster) => {
-                        self.join(seed).await?;
-                        Some("its cluster has not admitted this node yet".to_owned())
-                    }
-                    Ok(ProbeResponse::Refused(why)) => {
-                        anyhow::bail!("the cluster at {seed} refuses this node: {why}")
-                    }
-                    Ok(ProbeResponse::Fresh(other)) => self.record_fresh(&mut fresh, other)?,
-                    Err(error) => Some(error.to_string()),
-                };
-                missing.extend(obstacle.map(|why| format!("{seed} ({why})")));
-            }
-            *self.storage.bootstrap_wait.lock() = self.describe_wait(&fresh, &missing);
-            if self.storage.config().bootstrap_expect > 0 && !self.may_have_cluster(&missing) {
-                self.bootstrap_if_complete(fresh).await?;
+        let mut seen = SeenClusters::default();
+        while self.storage.cluster_id().is_none() {
+            let (survey, impostor) = join(self.probe_seeds(&mut seen), self.check_own_address()).await;
+            let survey = survey?;
+
+            let in_cluster =
+                seen.admitting.first().map(|seed| format!("its seed {seed} belongs to a cluster"));
+            *self.objection.lock() = impostor.clone().or(in_cluster);
+
+            if impostor.is_some() {
+                *self.storage.bootstrap_wait.lock() = impostor;
+            } else if !seen.admitting.is_empty() {
+                self.join_any(&seen.admitting).await?;
+            } else if let Some(nodes) = survey.initial_nodes() {
+                let objection = self.bootstrap(nodes).await?;
+                *self.storage.bootstrap_wait.lock() =
+                    objection.map(|why| format!("waiting to bootstrap a cluster: {why}"));
+            } else {
+                *self.storage.bootstrap_wait.lock() = survey.describe_wait();
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
+        Ok(())
     }
 
-    /// Returns whether this node may have belonged to a cluster that survives on one of the `missing` seeds.
-    fn may_have_cluster(&self, missing: &[String]) -> bool {
-        self.storage.config().auto_id && !missing.is_empty()
+    /// Probes all seeds concurrently. Fails if a cluster with this node's name refuses it, or if another
+    /// empty node has its id.
+    async fn probe_seeds(&self, seen: &mut SeenClusters) -> anyhow::Result<SeedSurvey> {
+        let me = self.applicant();
+        let mut survey = SeedSurvey::new(me.clone());
+        let mut seeds: BTreeSet<String> = self.storage.config().seeds.iter().cloned().collect();
+        if seeds.remove(&self.me.peer) {
+            survey.add_empty(&self.me.peer, me.clone())?;
+        }
+
+        let responses = join_all(seeds.iter().map(|seed| self.probe(seed, PROBE_TIMEOUT))).await;
+        for (seed, response) in seeds.into_iter().zip(responses) {
+            // A seed that falls silent still belongs to its cluster, so only a response replaces that fact.
+            if response.is_ok() {
+                seen.admitting.remove(&seed);
+            }
+
+            match response {
+                Ok(ProbeResponse::Fresh { node, .. }) => survey.add_empty(&seed, node)?,
+                Ok(ProbeResponse::InCluster) => {
+                    survey.add_missing(&seed, "it belongs to a cluster");
+                    seen.admitting.insert(seed);
+                }
+                Ok(ProbeResponse::OtherName(theirs)) => {
+                    let why = name_mismatch(&theirs, &me.cluster_name);
+                    survey.add_missing(&seed, &format!("its cluster refuses this node: {why}"));
+                    if seen.reported.insert(seed.clone()) {
+                        tracing::warn!(seed, why, "the cluster of a seed refuses this node");
+                    }
+                }
+                Ok(ProbeResponse::Refused(why)) => {
+                    anyhow::bail!("the cluster at {seed} refuses this node: {why}")
+                }
+                Err(error) => survey.add_missing(&seed, &error.to_string()),
+            }
+        }
+        Ok(survey)
     }
 
-    /// Describes the result of a round of probes. Returns `None` if this node needs no other.
-    fn describe_wait(&self, fresh: &BTreeMap<NodeId, Applicant>, missing: &[String]) -> Option<String> {
-        let expected = self.storage.config().bootstrap_expect;
-        let found = fresh.len();
-        let coordinator = fresh.keys().next().copied().unwrap_or(self.storage.id);
-        let goal = match expected {
-            1.. if self.may_have_cluster(missing) => {
-                "waiting to join a cluster through a majority of its nodes, or to bootstrap one once all seeds \
-                 respond and are empty"
-                    .to_owned()
-            }
-            1 if coordinator == self.storage.id => return None,
-            0 => "waiting to join a cluster (to create one, set --bootstrap-expect)".to_owned(),
-            _ if found >= expected => {
-                return Some(format!("waiting for node {coordinator} to bootstrap the cluster"));
-            }
-            _ => format!("waiting to bootstrap a cluster, found {found} of {expected} nodes"),
-        };
-        Some(match missing {
-            [] => format!("{goal}; --seeds lists no further node"),
-            _ => format!("{goal}; missing: {}", missing.join(", ")),
+    /// Reports another process at this node's advertised address, which would make this node a member that no
+    /// peer can reach. The node waits instead of stopping, because the cause may be a stale DNS record.
+    async fn check_own_address(&self) -> Objection {
+        if self.storage.config().seeds.is_empty() {
+            return None;
+        }
+
+        let occupant = self.storage.transport.occupant(&self.me.peer, PROBE_TIMEOUT).await?;
+        (!occupant.is_this_process).then(|| {
+            format!(
+                "another process, node {}, responds at its advertised peer address {}; correct --advertise-peer",
+                occupant.node, self.me.peer
+            )
         })
     }
 
-    /// Adds `other` to the nodes that can bootstrap together. Returns the reason if it is of no help.
-    fn record_fresh(
-        &self,
-        fresh: &mut BTreeMap<NodeId, Applicant>,
-        other: Applicant,
-    ) -> anyhow::Result<Option<String>> {
-        ensure!(
-            other.spec.id != self.storage.id || other.store == self.storage.store_id(),
-            "another node was started with the same id {}, at {}",
-            self.storage.id,
-            other.spec.peer
-        );
-        let ours = self.storage.config().bootstrap_expect;
-        let theirs = other.bootstrap_expect;
-        if other.spec.id == self.storage.id {
-            // The seed is this node under another name.
-            Ok(None)
-        } else if ours == 0 {
-            Ok(Some("not part of a cluster either".to_owned()))
-        } else if theirs == ours {
-            fresh.insert(other.spec.id, other);
-            Ok(None)
-        } else {
-            Ok(Some(format!("started with --bootstrap-expect {theirs}, not {ours}")))
-        }
-    }
-
-    async fn probe(&self, seed: &str) -> anyhow::Result<ProbeResponse> {
+    async fn probe(&self, seed: &str, timeout: Duration) -> anyhow::Result<ProbeResponse> {
         let request = rpc::json(&self.applicant());
-        let response = self.storage.transport.call_addr(seed, rpc::PROBE, request, PROBE_TIMEOUT).await;
+        let response = self.storage.transport.call_addr(seed, rpc::PROBE, request, timeout).await;
         let response = response.map_err(
             |(CallError::NotSent(why) | CallError::Lost(why) | CallError::Refused(why))| anyhow!(why),
         )?;
         Ok(rpc::from_json(&response)?)
     }
 
-    async fn bootstrap_if_complete(
-        self: &Arc<Self>,
-        fresh: BTreeMap<NodeId, Applicant>,
-    ) -> anyhow::Result<()> {
-        let expected = self.storage.config().bootstrap_expect;
-        if fresh.len() < expected || fresh.keys().next() != Some(&self.storage.id) {
-            return Ok(());
-        }
-        self.bootstrap(fresh.into_values().take(expected).collect()).await.map(drop)
-    }
-
-    /// Bootstraps a cluster of exactly these nodes, including this one. Returns `false` if some are not ready
-    /// yet.
-    pub(crate) async fn bootstrap(self: &Arc<Self>, nodes: Vec<Applicant>) -> anyhow::Result<bool> {
+    /// Bootstraps a cluster of exactly these nodes, which include this one and are in the order of their ids.
+    /// Returns the objection if one of them cannot take part yet.
+    async fn bootstrap(self: &Arc<Self>, nodes: Vec<Applicant>) -> anyhow::Result<Objection> {
         ensure!(nodes.len() <= NODES_MAX, "a cluster has at most {NODES_MAX} nodes");
-        let _entering = self.bootstrap_lock.lock().await;
-        let requested_at = Instant::now();
-        let others: Vec<&Applicant> = nodes.iter().filter(|node| node.spec.id != self.storage.id).collect();
-        if let Some(objection) = self.promise_to(self.storage.id) {
-            tracing::debug!(objection, "bootstrap postponed");
-            return Ok(false);
+        let _coordinating = self.bootstrap_lock.lock().await;
+        let me = self.applicant();
+        if let Some(objection) = self.objection_to(&me).await {
+            return Ok(Some(format!("this node cannot take part: {objection}")));
         }
-        // Request the promises in parallel, so that none is close to expiry when the last one arrives.
-        let requests = others.iter().map(|other| async {
-            (
-                other.spec.id,
-                self.request_consent(&other.spec.peer, rpc::BOOTSTRAP_PREPARE, rpc::json(&self.storage.id))
-                    .await,
-            )
-        });
-        for (node, objection) in futures_util::future::join_all(requests).await {
-            if let Some(objection) = objection {
-                tracing::info!(node, objection, "cannot bootstrap the cluster yet");
-                return Ok(false);
+
+        // All coordinators request the promises in the same order, so one of them gets all that it needs.
+        for other in nodes.iter().filter(|node| node.spec.id != self.storage.id) {
+            let request = rpc::json(&PromiseRequest { coordinator: me.clone(), store: other.store.clone() });
+            let NodeSpec { id, peer, .. } = &other.spec;
+            if let Some(objection) = self.request_consent(peer, rpc::BOOTSTRAP_PREPARE, request).await {
+                return Ok(Some(format!("node {id} at {peer} cannot take part: {objection}")));
             }
         }
-        // The promises must stay valid until every initial node has learned of the bootstrap.
-        if self.storage.cluster_id().is_some() || requested_at.elapsed() > BOOTSTRAP_PROMISE / 2 {
-            return Ok(false);
+        if self.storage.cluster_id().is_some() {
+            return Ok(Some("this node has joined a cluster meanwhile".to_owned()));
         }
+
         let config = &self.storage.config();
         let adds_groups = config.groups == 0;
         let plan = BootstrapPlan {
@@ -240,7 +226,7 @@ impl Bootstrap {
             "bootstrapping a cluster"
         );
         self.commit_bootstrap(plan).await?;
-        Ok(true)
+        Ok(None)
     }
 
     async fn request_consent(&self, addr: &str, service: u8, request: bytes::Bytes) -> Objection {
@@ -250,24 +236,55 @@ impl Bootstrap {
         }
     }
 
-    /// Promises, for a limited time, to bootstrap only with `coordinator`. Returns an objection if this node
-    /// already belongs to a cluster or has promised another node.
-    pub(crate) fn promise_to(&self, coordinator: NodeId) -> Objection {
+    /// Durably promises to take part in no bootstrap but the coordinator's, or returns the objection.
+    pub(crate) async fn handle_prepare(self: Arc<Self>, request: PromiseRequest) -> Objection {
+        let PromiseRequest { coordinator, store } = request;
+        let Ok(_promising) = self.bootstrap_lock.try_lock() else {
+            return Some("it is busy with another bootstrap".to_owned());
+        };
+        if store != self.storage.store_id() || coordinator.cluster_name != self.storage.config().cluster_name
+        {
+            return Some("another node responds at its advertised address".to_owned());
+        }
+        if let Some(objection) = self.objection_to(&coordinator).await {
+            return Some(objection);
+        }
+
+        let Applicant { spec, store, .. } = coordinator;
+        let promised_to = Some(BootstrapCoordinator { node: spec.id, store, peer: spec.peer });
+        let mut file = self.storage.identity.lock();
+        if file.identity.promised_to == promised_to {
+            return None;
+        }
+        file.set_promised_to(promised_to).err().map(|error| format!("{error:#}"))
+    }
+
+    /// Returns the reason why this node cannot take part in a bootstrap of `coordinator`, if there is one.
+    /// The caller has locked `bootstrap_lock`, so that no promise is renewed while this one checks it.
+    async fn objection_to(&self, coordinator: &Applicant) -> Objection {
         if let Some(cluster) = self.storage.cluster_id() {
-            return Some(format!("node {} already belongs to cluster {cluster}", self.storage.id));
+            return Some(format!("it already belongs to cluster {cluster}"));
         }
-        let mut promise = self.promise.lock();
-        match *promise {
-            Some((to, until)) if to != coordinator && Instant::now() < until => Some(format!(
-                "node {} is already reserved for a cluster bootstrap that node {to} \
-                    coordinates",
-                self.storage.id
-            )),
-            _ => {
-                *promise = Some((coordinator, Instant::now() + BOOTSTRAP_PROMISE));
-                None
-            }
+        if let Some(objection) = self.objection.lock().clone() {
+            return Some(objection);
         }
+
+        let promised_to = self.storage.identity.lock().identity.promised_to.clone();
+        let earlier = promised_to.filter(|earlier| earlier.store != coordinator.store)?;
+
+        // The requester of a promise waits for this probe, so the probe gets only a part of its timeout. A
+        // node with `--auto-id` at the address has replaced the coordinator.
+        if let Ok(ProbeResponse::Fresh { node, may_be_coordinating: false }) =
+            self.probe(&earlier.peer, PROBE_TIMEOUT / 2).await
+            && (node.spec.id == earlier.node || node.replaces)
+        {
+            return None;
+        }
+        Some(format!(
+            "it has promised to bootstrap with node {} at {}, which may have formed a cluster; start that node, \
+             or if it is lost for good, empty the data directories of the waiting nodes",
+            earlier.node, earlier.peer
+        ))
     }
 
     /// Commits a bootstrap on this node: persists the plan, notifies the other initial nodes in the
@@ -343,31 +360,50 @@ impl Bootstrap {
         }
     }
 
-    /// Joins the cluster through `seed`. Can fail if the seed is partitioned or was removed without knowing
-    /// it; the caller then tries another.
-    async fn join(&self, seed: &str) -> anyhow::Result<()> {
-        if self.storage.cluster_id().is_some() {
-            // Meanwhile this node has joined through another seed or received a bootstrap plan.
-            return Ok(());
-        }
-        let request = rpc::json(&self.applicant());
-        let response = self.storage.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await;
-        let result: Option<JsonResponse> = response.ok().and_then(|response| rpc::from_json(&response).ok());
-        match result {
-            Some(Ok(joined)) => {
-                let joined: JoinResponse =
-                    serde_json::from_value(joined).context("parsing the join response")?;
-                tracing::info!(cluster = joined.cluster_id, seed, "joined a cluster");
-                let peers = joined.peers.into_iter().collect();
-                self.enter(ClusterMembership { cluster_id: joined.cluster_id, bootstrap: None, peers })?;
+    /// Joins the cluster through the first of `seeds` that admits this node, or records why none does.
+    async fn join_any(&self, seeds: &BTreeSet<String>) -> anyhow::Result<()> {
+        let mut failures = Vec::new();
+        for seed in seeds {
+            // Meanwhile this node may have joined through another seed or received a bootstrap plan.
+            if self.storage.cluster_id().is_some() {
+                break;
             }
-            Some(Err(error)) if error.kind == ErrorKind::Conflict => {
-                anyhow::bail!("the cluster at {seed} refuses this node: {}", error.detail)
+
+            if let Some(why) = self.join(seed).await? {
+                tracing::warn!(seed, why, "join request failed; will retry");
+                failures.push(format!("{seed} ({why})"));
+                *self.storage.bootstrap_wait.lock() = Some(format!(
+                    "waiting to join the cluster of its seeds, which has not admitted this node yet: {}",
+                    failures.join(", ")
+                ));
             }
-            Some(Err(error)) => tracing::warn!(%error, seed, "join request failed; will retry"),
-            None => tracing::warn!(seed, "the seed did not respond to the join request"),
         }
         Ok(())
+    }
+
+    /// Joins the cluster through `seed`. Returns the reason if another attempt may succeed, for example
+    /// because the seed is partitioned or was removed without knowing it.
+    async fn join(&self, seed: &str) -> anyhow::Result<Objection> {
+        let request = rpc::json(&self.applicant());
+        let response = match self.storage.transport.call_addr(seed, rpc::JOIN, request, JOIN_TIMEOUT).await {
+            Ok(response) => response,
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+
+        let joined = match rpc::from_json::<JsonResponse>(&response) {
+            Ok(Ok(joined)) => joined,
+            Ok(Err(error)) if error.kind == ErrorKind::Conflict => {
+                anyhow::bail!("the cluster at {seed} refuses this node: {}", error.detail)
+            }
+            Ok(Err(error)) => return Ok(Some(error.detail)),
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+
+        let joined: JoinResponse = serde_json::from_value(joined).context("parsing the join response")?;
+        tracing::info!(cluster = joined.cluster_id, seed, "joined a cluster");
+        let peers = joined.peers.into_iter().collect();
+        self.enter(ClusterMembership { cluster_id: joined.cluster_id, bootstrap: None, peers })?;
+        Ok(None)
     }
 
     /// Makes this node part of a cluster, first on disk and then in the transport.
@@ -382,9 +418,18 @@ impl Bootstrap {
     }
 
     pub(crate) fn handle_probe(&self, applicant: &Applicant) -> ProbeResponse {
+        // A coordinator enters its cluster before it unlocks, so the lock must be examined first.
+        let may_be_coordinating = self.bootstrap_lock.try_lock().is_err();
         if self.storage.cluster_id().is_none() {
-            return ProbeResponse::Fresh(self.applicant());
+            return ProbeResponse::Fresh { node: self.applicant(), may_be_coordinating };
         }
+
+        // The name comes first, because the ids of another cluster's nodes mean nothing here.
+        let cluster_name = self.storage.config().cluster_name.clone();
+        if applicant.cluster_name != cluster_name {
+            return ProbeResponse::OtherName(cluster_name);
+        }
+
         let node = applicant.spec.id;
         let store = applicant.store.as_str();
         let initial_node = self.storage.identity.lock().identity.cluster.as_ref().and_then(|cluster| {
@@ -412,7 +457,8 @@ impl Bootstrap {
                 self.storage.id
             ));
         }
-        let known = self.storage.identity.lock().identity.cluster.clone();
+
+        let NodeIdentity { cluster: known, promised_to, .. } = self.storage.identity.lock().identity.clone();
         match known {
             Some(known) if known.cluster_id != plan.cluster_id => {
                 return Some(format!(
@@ -422,13 +468,12 @@ impl Bootstrap {
                 ));
             }
             Some(known) if known.bootstrap.is_some() => return None,
-            None => {
-                if let Some(objection) = self.promise_to(plan.coordinator) {
-                    return Some(objection);
-                }
+            None if promised_to.is_none_or(|promised_to| promised_to.node != plan.coordinator) => {
+                return Some(format!("node {} has no promise to node {}", self.storage.id, plan.coordinator));
             }
-            Some(_) => {}
+            _ => {}
         }
+
         self.commit_bootstrap(plan).await.err().map(|error| format!("{error:#}"))
     }
 
@@ -439,6 +484,11 @@ impl Bootstrap {
                 "this node does not belong to a cluster yet",
             ));
         };
+        let cluster_name = &self.storage.config().cluster_name;
+        if applicant.cluster_name != *cluster_name {
+            return Err(conflict(name_mismatch(cluster_name, &applicant.cluster_name)));
+        }
+
         let metadata = self
             .metadata
             .update(|metadata| {
@@ -484,30 +534,44 @@ impl Bootstrap {
     /// Bootstraps a cluster on an operator's request. Returns `false` if this node already belongs to one.
     ///
     /// # Errors
-    /// `conflict`, not applied, if a peer is unreachable, belongs to a cluster or is bootstrapping another
-    /// one, or two nodes have the same id. The outcome is unknown for `timeout` (the cluster is still being
-    /// formed) and `internal` (the bootstrap failed midway).
+    /// `conflict`, not applied, if a peer is unreachable, has another cluster name, belongs to a cluster or
+    /// is bootstrapping another one; if two nodes have the same id; or if the other seeds could bootstrap a
+    /// second cluster. The outcome is unknown for `timeout` (the cluster is still being formed) and
+    /// `internal` (the bootstrap failed midway).
     pub async fn init(self: &Arc<Self>, peers: Vec<String>) -> Result<bool> {
         if self.storage.cluster_id().is_some() {
             return Ok(false);
         }
-        let mut nodes = BTreeMap::from([(self.storage.id, self.applicant())]);
+
+        let me = self.applicant();
+        let mut nodes = BTreeMap::from([(self.storage.id, me.clone())]);
         for addr in peers.iter().filter(|addr| **addr != self.me.peer) {
-            let request = rpc::json(&self.applicant());
-            let response = self.storage.transport.call_addr(addr, rpc::PROBE, request, PROBE_TIMEOUT).await;
-            let response = response.map_err(|e| conflict(format!("{addr} is unreachable: {e}")))?;
-            match rpc::from_json(&response) {
-                Ok(ProbeResponse::Fresh(other)) => drop(nodes.insert(other.spec.id, other)),
-                Ok(_) => return Err(conflict(format!("the node at {addr} already belongs to a cluster"))),
-                Err(error) => return Err(conflict(format!("{addr}: {error}"))),
+            let response = self.probe(addr, PROBE_TIMEOUT).await;
+            let response = response.map_err(|error| conflict(format!("{addr} is unreachable: {error}")))?;
+            let ProbeResponse::Fresh { node, .. } = response else {
+                return Err(conflict(format!("the node at {addr} already belongs to a cluster")));
+            };
+            if node.cluster_name != me.cluster_name {
+                let why = name_mismatch(&node.cluster_name, &me.cluster_name);
+                return Err(conflict(format!("the node at {addr} cannot take part: {why}")));
+            }
+            if nodes.insert(node.spec.id, node).is_some() {
+                return Err(conflict("two of the nodes have the same id; give each a unique --id"));
             }
         }
-        if nodes.len() != peers.iter().filter(|addr| **addr != self.me.peer).count() + 1 {
-            return Err(conflict("two of the nodes have the same id; give each a unique --id"));
+
+        // Seeds that are configured like this node bootstrap without an operator.
+        if me.bootstrap_expect > 0 {
+            let survey = self.probe_seeds(&mut SeenClusters::default()).await;
+            let survey = survey.map_err(|error| conflict(error.to_string()))?;
+            if let Some(why) = survey.lacks_majority(nodes.values()) {
+                return Err(conflict(format!("{why}; list more peers")));
+            }
         }
+
         match self.bootstrap(nodes.into_values().collect()).await {
-            Ok(true) => self.await_first_metadata().await.map(|()| true),
-            Ok(false) => Err(conflict("some nodes are already bootstrapping another cluster")),
+            Ok(None) => self.await_first_metadata().await.map(|()| true),
+            Ok(Some(objection)) => Err(conflict(objection)),
             Err(error) => Err(Error::unknown(ErrorKind::Internal, format!("{error:#}"))),
         }
     }
@@ -581,24 +645,21 @@ fn node_record(applicant: Applicant) -> (NodeId, NodeRecord) {
     (spec.id, NodeRecord::new(spec, Some(store)))
 }
 
-/// A fresh node's description of itself, sent in probes and join requests.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Applicant {
-    pub(crate) spec: NodeSpec,
-    pub(crate) store: String,
-    pub(crate) bootstrap_expect: usize,
-    /// Whether the node replaces the members that have its peer address (`--auto-id`).
-    pub(crate) replaces: bool,
+/// The seeds that belong to a cluster, as far as all probes so far have shown.
+#[derive(Debug, Default)]
+struct SeenClusters {
+    /// The seeds whose cluster would admit this node.
+    admitting: BTreeSet<String>,
+    /// The seeds whose other cluster name has been logged.
+    reported: BTreeSet<String>,
 }
 
-/// The response to `PROBE`.
+/// The body of `BOOTSTRAP_PREPARE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ProbeResponse {
-    Fresh(Applicant),
-    /// The node belongs to a cluster that would admit the sender.
-    InCluster,
-    /// The node belongs to a cluster that refuses the sender, for this reason.
-    Refused(String),
+pub(crate) struct PromiseRequest {
+    pub(crate) coordinator: Applicant,
+    /// The id of the data directory that the coordinator expects the receiver to have.
+    pub(crate) store: String,
 }
 
 /// The response to `JOIN`: the cluster id and the peers' addresses.

@@ -10,6 +10,7 @@ pub(crate) mod copy_check;
 mod manual_placement;
 pub(crate) mod own_address;
 pub(crate) mod replica_gc;
+pub(crate) mod seeds;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -1,4 +1,4 @@
-//! Joining a cluster through seeds.
+//! Bootstrapping a cluster, and joining one through seeds.
 
 use std::sync::Arc;
 
@@ -6,13 +6,16 @@ use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_config::Config;
 use quorate_node::rpc;
+use quorate_snapshots::fault_injection::FaultySnapshots;
 use quorate_transport::peer::{CallOrigin, Handler, Net, Responder, Service, Transport, TransportConfig};
 
 use super::fakes::{DEAD_ADDR, SingleNode, any_local_addr};
 use super::harness::until;
-use crate::ClusterNode;
 use crate::admin_requests::JsonResponse;
-use crate::membership::bootstrap::ProbeResponse;
+use crate::membership::bootstrap::PromiseRequest;
+use crate::membership::seeds::ProbeResponse;
+use crate::testing::{self, LONG, POLL, free_addresses};
+use crate::{ClusterNode, Starting};
 
 /// A node that was removed without knowing it: it claims membership but cannot admit other nodes.
 struct Left;
@@ -28,15 +31,89 @@ impl Handler for Left {
     }
 }
 
+async fn start_left() -> Transport {
+    let heartbeat = quorate_transport::limits::HEARTBEAT_DEFAULT;
+    let config = TransportConfig { node: 9, listen: any_local_addr(), net: Net::Tcp, heartbeat };
+    let left = Transport::bind(config).await.unwrap();
+    left.serve(Arc::new(Left));
+    left
+}
+
+/// Starts a node in a subdirectory of `dir`, as soon as its previous run has released its files.
+async fn start(dir: &tempfile::TempDir, config: &Config) -> ClusterNode {
+    let config = Config { data_dir: dir.path().join(config.id.to_string()), ..config.clone() };
+    let deadline = tokio::time::Instant::now() + LONG;
+    loop {
+        let starting = Starting::new().with_snapshots(FaultySnapshots::default().open_store().unwrap());
+        match starting.start(config.clone(), any_local_addr()).await {
+            Ok(node) => return node,
+            Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error:#}"),
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn await_reason(node: &ClusterNode, reason: &str) {
+    until(reason, || node.status().waiting_for_peers().is_some_and(|wait| wait.contains(reason))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn majority_of_the_seeds_does_not_bootstrap_while_another_seed_has_a_cluster() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let left = start_left().await;
+    let peers = free_addresses(2).await;
+    let empty: Vec<String> = peers.iter().map(ToString::to_string).collect();
+
+    // Only the second node knows of the cluster, which cannot admit anyone at the moment.
+    let all = [empty.clone(), vec![left.local_addr().to_string()]].concat();
+    let config = |id, peer, seeds| Config { peer, seeds, bootstrap_expect: 2, ..testing::config(id) };
+    let second = start(&dir, &config(2, peers[1], all)).await;
+    await_reason(&second, "has not admitted this node yet").await;
+    let first = start(&dir, &config(1, peers[0], empty)).await;
+    await_reason(&first, &format!("its seed {} belongs to a cluster", left.local_addr())).await;
+
+    // The cluster still exists when its seed falls silent.
+    left.shutdown().await;
+    await_reason(&second, "Connection refused").await;
+    assert_eq!((first.storage().cluster_id(), second.storage().cluster_id()), (None, None));
+    first.shutdown().await;
+    second.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promise_outlasts_a_restart_and_ends_only_when_its_coordinator_has_no_cluster() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let peers = free_addresses(3).await;
+    let [first, second, third] =
+        [1, 2, 3].map(|id| Config { peer: peers[id as usize - 1], ..testing::config(id) });
+
+    // Node 1 gets the promise of node 3 and stops. As far as node 3 knows, it may have committed.
+    let coordinator = start(&dir, &first).await;
+    let promiser = start(&dir, &third).await;
+    let request = PromiseRequest {
+        coordinator: coordinator.bootstrap().applicant(),
+        store: promiser.storage().store_id(),
+    };
+    assert_eq!(promiser.bootstrap().clone().handle_prepare(request).await, None);
+    coordinator.shutdown().await;
+    promiser.shutdown().await;
+    drop((coordinator, promiser));
+
+    let promiser = start(&dir, &third).await;
+    let rival = start(&dir, &second).await;
+    let refusal = rival.bootstrap().init(vec![third.peer.to_string()]).await.unwrap_err();
+    assert!(refusal.detail.contains("it has promised to bootstrap with node 1"), "{refusal}");
+
+    let coordinator = start(&dir, &first).await;
+    assert!(rival.bootstrap().init(vec![third.peer.to_string()]).await.unwrap());
+    for node in [coordinator, promiser, rival] {
+        node.shutdown().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn join_falls_back_to_another_seed() {
-    let listen = any_local_addr();
-    let net = Net::Tcp;
-    let heartbeat_interval = quorate_transport::limits::HEARTBEAT_DEFAULT;
-    let left = Transport::bind(TransportConfig { node: 9, listen, net, heartbeat: heartbeat_interval })
-        .await
-        .unwrap();
-    left.serve(Arc::new(Left));
+    let left = start_left().await;
     let single = SingleNode::start().await;
     let dir = quorate_test_dir::tempdir().unwrap();
     let in_cluster = single.control().storage.transport.local_addr();

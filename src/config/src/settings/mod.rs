@@ -225,6 +225,14 @@ pub const SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "cluster-name",
+        value: "NAME",
+        default: None,
+        help: "Name of the cluster; an empty node bootstraps with, and joins through, only nodes with the same \
+             name, or with none if it has none",
+        apply: |s, t| assign(&mut s.node.cluster_name, parsers::cluster_name(t)),
+    },
+    Setting {
         name: "seeds",
         value: "HOST:PORT,…",
         default: None,
@@ -236,8 +244,8 @@ pub const SETTINGS: &[Setting] = &[
         name: "bootstrap-expect",
         value: "N",
         default: None,
-        help: "Bootstrap a new cluster once this many empty nodes have found each other; 0: only join. Default: \
-             0 with --seeds, otherwise 1",
+        help: "Bootstrap a new cluster once this many empty nodes, and more than half of --seeds, have found each \
+             other; 0: only join. Default: 0 with --seeds, otherwise 1",
         apply: |s, t| assign(&mut s.node.bootstrap_expect, number(t)),
     },
     Setting {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::super::units::duration_ms;
 use super::LogFormat;
 use crate::ConfigError;
-use crate::limits::{DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN, THREADS_MAX};
+use crate::limits::{CLUSTER_NAME_BYTES_MAX, DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN, THREADS_MAX};
 use crate::log_filter;
 
 pub(super) fn assign<T>(
@@ -31,6 +31,17 @@ pub(super) fn master_name(name: &str) -> Result<String, ConfigError> {
             "`{name}` is not a master name; expected printable ASCII characters without spaces"
         )))
     }
+}
+
+/// Parses a cluster name. An empty text is no name, so that a template can leave the variable empty.
+pub(super) fn cluster_name(name: &str) -> Result<Option<String>, ConfigError> {
+    if name.len() > CLUSTER_NAME_BYTES_MAX || !name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(ConfigError::new(format!(
+            "`{name}` is not a cluster name; expected at most {CLUSTER_NAME_BYTES_MAX} printable ASCII characters \
+             without spaces"
+        )));
+    }
+    Ok((!name.is_empty()).then(|| name.to_owned()))
 }
 
 pub(super) fn number<T: FromStr>(text: &str) -> Result<T, ConfigError> {

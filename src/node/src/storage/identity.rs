@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
 use quorate_primitives::{GroupId, NodeId};
+use quorate_transport::peer::DuplicatedNodes;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::{BootstrapPlan, random_id};
@@ -37,6 +38,13 @@ pub struct NodeIdentity {
     /// not start while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<String>,
+    /// The nodes that have run in two processes at once, each with the addresses of both. This node refuses
+    /// them for good, and does not start if it is one of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub duplicated: DuplicatedNodes,
+    /// The node whose bootstrap this node has promised to take part in, until it belongs to a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promised_to: Option<BootstrapCoordinator>,
     /// The longest lease that this node may have promised and that may not have ended yet, in ms.
     #[serde(default)]
     pub lease_ms: Option<u64>,
@@ -62,6 +70,17 @@ pub struct NodeIdentity {
     /// seen before.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_dumps: BTreeSet<String>,
+}
+
+/// A node that coordinates the bootstrap of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootstrapCoordinator {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The id of its data directory.
+    pub store: String,
+    /// Its advertised peer address.
+    pub peer: String,
 }
 
 /// The peer addresses that a node has advertised. A copy of its data directory searches for it there.
@@ -186,6 +205,8 @@ impl IdentityFile {
             cluster: None,
             address: OwnAddress::default(),
             original: None,
+            duplicated: DuplicatedNodes::new(),
+            promised_to: None,
             lease_ms: None,
             is_removed: false,
             floors: BTreeMap::new(),
@@ -217,7 +238,23 @@ impl IdentityFile {
             // Never discard the bootstrap plan.
             membership.bootstrap = membership.bootstrap.or_else(|| known.bootstrap.clone());
         }
-        self.set(NodeIdentity { cluster: Some(membership), ..self.identity.clone() })
+        self.set(NodeIdentity { cluster: Some(membership), promised_to: None, ..self.identity.clone() })
+    }
+
+    /// Durably replaces [`NodeIdentity::promised_to`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_promised_to(&mut self, promised_to: Option<BootstrapCoordinator>) -> anyhow::Result<()> {
+        self.set(NodeIdentity { promised_to, ..self.identity.clone() })
+    }
+
+    /// Durably replaces [`NodeIdentity::duplicated`].
+    ///
+    /// # Errors
+    /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
+    pub fn set_duplicated(&mut self, duplicated: DuplicatedNodes) -> anyhow::Result<()> {
+        self.set(NodeIdentity { duplicated, ..self.identity.clone() })
     }
 
     /// Durably replaces [`NodeIdentity::lease_ms`].
@@ -244,7 +281,8 @@ impl IdentityFile {
         self.set(NodeIdentity { original, ..self.identity.clone() })
     }
 
-    /// Durably assigns the disk to the cluster that a recovery creates.
+    /// Durably assigns the disk to the cluster that a recovery creates. That cluster has a new id, which
+    /// excludes every other copy of a survivor, so it has no duplicated nodes.
     ///
     /// # Errors
     /// If the file cannot be replaced or synced. The identity in memory is then unchanged.
@@ -253,7 +291,12 @@ impl IdentityFile {
         cluster: ClusterMembership,
         recovery: PendingRecovery,
     ) -> anyhow::Result<()> {
-        self.set(NodeIdentity { cluster: Some(cluster), recovery: Some(recovery), ..self.identity.clone() })
+        self.set(NodeIdentity {
+            cluster: Some(cluster),
+            recovery: Some(recovery),
+            duplicated: DuplicatedNodes::new(),
+            ..self.identity.clone()
+        })
     }
 
     /// Durably records the progress of a recovery or, with `None`, its end.
