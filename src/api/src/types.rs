@@ -189,6 +189,20 @@ pub struct SettingsView {
     pub settings: Vec<SettingView>,
     /// The nodes that did not respond.
     pub unreachable: Vec<NodeId>,
+    /// The seeds at which a node of another cluster responds.
+    pub foreign_seeds: Vec<ForeignSeed>,
+}
+
+/// An address in a node's `seeds` that belongs to another cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ForeignSeed {
+    /// The node that has this seed.
+    pub node: NodeId,
+    /// The seed's address.
+    pub seed: String,
+    /// The id of the other cluster.
+    pub cluster_id: String,
 }
 
 /// The progress of a transfer of data to a replica or a group.
@@ -429,6 +443,9 @@ pub struct NodeView {
     pub clock_ms: Option<u64>,
     /// The earliest expiry of the node's TLS certificates, as Unix time in ms; `None` if it has none.
     pub certificate_expires_ms: Option<u64>,
+    /// If two processes have run as this node at once, their peer addresses. The cluster then refuses both,
+    /// and the node must be replaced. Otherwise empty.
+    pub duplicate_addresses: Vec<String>,
     /// The node's liveness as observed by the responding node; `None` for the responding node itself.
     pub seen: Option<LivenessView>,
 }

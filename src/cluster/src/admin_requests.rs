@@ -25,6 +25,8 @@ pub(crate) enum AdminRequest {
     Report,
     /// Returns the node's `SettingView`s.
     Settings,
+    /// Probes the node's seeds, and returns its `ForeignSeed`s.
+    ForeignSeeds,
     /// Returns the `Event`s that the node has.
     Events,
     AddEvents {

@@ -193,6 +193,7 @@ impl ControlPlane {
             AdminRequest::Node => json_response(&self.status.own_view()),
             AdminRequest::Report => json_response(&self.reports.own()),
             AdminRequest::Settings => json_response(&self.settings.own_views()),
+            AdminRequest::ForeignSeeds => json_response(&self.settings.own_foreign_seeds().await),
             AdminRequest::Events => json_response(&self.events.own()),
             AdminRequest::AddEvents { events } => {
                 self.events.record(events);

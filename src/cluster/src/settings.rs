@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, Result};
-use quorate_api::types::{SettingView, SettingsView};
+use quorate_api::types::{ForeignSeed, SettingView, SettingsView};
 use quorate_config::namespace::{EvictionPolicy, KeyspaceEventFlags};
 use quorate_config::online::{self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges};
 use quorate_config::settings::Setting;
@@ -83,7 +84,18 @@ impl Settings {
         online::describe(&self.node.config(), &applied)
     }
 
-    /// Returns the value of every setting on every node, and its source.
+    /// Returns this node's seeds at which a node of another cluster responds now.
+    pub(crate) async fn own_foreign_seeds(&self) -> Vec<ForeignSeed> {
+        let storage = self.node.storage();
+        let probes = storage.own_config.seeds.iter().map(async |seed| {
+            let cluster = storage.transport.occupant(seed, VIEW_TIMEOUT).await?.other_cluster?;
+            Some(ForeignSeed { node: storage.id, seed: seed.clone(), cluster_id: format!("{cluster:032x}") })
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the value of every setting on every node and its source, and the seeds that belong to another
+    /// cluster.
     ///
     /// # Errors
     /// `not-ready` if this node has no cluster metadata yet. Nodes that do not respond are listed in the
@@ -91,10 +103,14 @@ impl Settings {
     pub async fn show(&self) -> Result<SettingsView> {
         let metadata = self.node.requests().router.require_metadata().map_err(Error::without_outcome)?;
         let nodes: Vec<NodeId> = metadata.nodes.keys().copied().collect();
-        let reports = self
-            .admin
-            .call_nodes::<Vec<SettingView>>(nodes.clone(), &AdminRequest::Settings, VIEW_TIMEOUT)
-            .await;
+        let (reports, foreign_seeds) = join(
+            self.admin.call_nodes::<Vec<SettingView>>(nodes.clone(), &AdminRequest::Settings, VIEW_TIMEOUT),
+            // Each node waits one timeout for its seeds.
+            self.admin.call_nodes::<Vec<_>>(nodes.clone(), &AdminRequest::ForeignSeeds, 2 * VIEW_TIMEOUT),
+        )
+        .await;
+        let foreign_seeds = foreign_seeds.into_values().flatten().collect();
+
         let (reached, unreachable): (Vec<NodeId>, _) =
             nodes.into_iter().partition(|node| reports.contains_key(node));
         let mut settings: Vec<SettingView> = Vec::new();
@@ -109,6 +125,7 @@ impl Settings {
                 settings.insert(after.map_or(settings.len(), |at| at + 1), view);
             }
         }
+
         let eviction = metadata.eviction_of(DEFAULT_NAMESPACE);
         let events = metadata.key_events_of(DEFAULT_NAMESPACE);
         for (name, value, is_default) in [
@@ -124,7 +141,7 @@ impl Settings {
                 nodes: reached.clone(),
             });
         }
-        Ok(SettingsView { settings, unreachable })
+        Ok(SettingsView { settings, unreachable, foreign_seeds })
     }
 
     /// Makes all changes atomically, and returns once they are in effect on this node.

@@ -29,8 +29,8 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::cluster_node::ClusterNode;
 use crate::control_plane::ControlPlane;
-use crate::membership::copy_check;
-use crate::membership::own_address::announced;
+use crate::membership::own_address::{announced, check_certificate, describe_process};
+use crate::membership::{copy_check, duplicated_nodes};
 use crate::peer_server::PeerHandler;
 use crate::recovery::finish::finish_recovery;
 use crate::recovery::lost_wal::{boot_id, open_log};
@@ -164,7 +164,14 @@ impl ClusterNode {
                 .resp_cluster
                 .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
-        if let Err(refusal) = copy_check::check(&config, &mut identity, &transport, &me.peer).await {
+        transport.set_own_address(describe_process(&me.peer, transport.local_addr()));
+        transport.quarantine(identity.identity.duplicated.clone());
+
+        let checks = async {
+            check_certificate(&config, &security, &identity.identity, &me.peer)?;
+            copy_check::check(&config, &mut identity, &transport, &me.peer).await
+        };
+        if let Err(refusal) = checks.await {
             // After a reboot, a log that was left open would count as having lost its unsynced entries.
             let log = deps.log.clone();
             if let Err(error) = blocking::run(move || log.close()).await? {
@@ -172,6 +179,7 @@ impl ClusterNode {
             }
             return Err(refusal);
         }
+
         let user_settings = UserSettings::load(&config)?;
         let stored_identity = identity.identity.clone();
         let storage = Storage::new(Arc::new(config), deps, identity, disk, generation);
@@ -213,6 +221,7 @@ impl ControlPlane {
         self.spawn("quorum recovery", finish_recovery(self.node.clone(), self.admin.clone()));
         self.spawn("rebalancing", self.rebalancer.clone().run());
         self.spawn("scheduled backups", self.backups.clone().run_backup_schedule());
+        self.spawn("duplicated nodes", duplicated_nodes::record(storage.clone()));
         self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());
         let groups = storage.clone();

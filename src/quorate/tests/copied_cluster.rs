@@ -1,82 +1,16 @@
 //! Copies of data directories, and nodes that really have moved, on real processes.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
-use std::process::{Child, Command};
-use std::sync::Mutex;
+use std::process::Command;
 
 use quorate_transport::tls::ca::CertificatePurpose;
+use rustix::process::Signal;
 use serde_json::Value;
-use tempfile::TempDir;
 
-use crate::support::{Certs, Client, configure_process, eventually, own_loopback, today};
-
-const PRODUCTION: [u16; 3] = [7171, 7172, 7173];
-const STAGING: [u16; 3] = [7181, 7182, 7183];
-const ELSEWHERE: [u16; 3] = [7191, 7192, 7193];
-
-/// The directories and the IP address of one test's nodes.
-struct Machine {
-    directory: TempDir,
-    ip: Ipv4Addr,
-    flags: Vec<String>,
-}
-
-/// A node's process, which is killed when this is dropped.
-struct Node {
-    child: Mutex<Child>,
-    log: PathBuf,
-    http: SocketAddr,
-}
-
-fn quorate() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
-}
+use crate::support::machine::{ELSEWHERE, Machine, Node, PRODUCTION, STAGING, quorate};
+use crate::support::{Certs, Client, eventually, today};
 
 impl Machine {
-    fn new() -> Self {
-        Self { directory: quorate_test_dir::tempdir().unwrap(), ip: own_loopback(), flags: Vec::new() }
-    }
-
-    fn data(&self, name: &str, id: usize) -> PathBuf {
-        self.directory.path().join(name).join(id.to_string())
-    }
-
-    /// Starts one node of the cluster `name`. `ports` has the peer port of each node, and gives the seeds.
-    fn spawn(&self, name: &str, id: usize, ports: &[u16]) -> Node {
-        let seeds: Vec<String> = ports.iter().map(|port| format!("{}:{port}", self.ip)).collect();
-        let http = SocketAddr::from((self.ip, ports[id - 1] - 100));
-        let log = self.directory.path().join(format!("{}.log", http.port()));
-        let child = configure_process(&mut quorate())
-            .args(["serve", "--groups=1", "--resp=127.0.0.1:0", "--resp-cluster=none", "--log-format=json"])
-            .args([
-                format!("--id={id}"),
-                format!("--http={http}"),
-                format!("--bootstrap-expect={}", ports.len()),
-            ])
-            .args(["--peer", &seeds[id - 1], "--seeds", &seeds.join(",")])
-            .args(&self.flags)
-            .arg("--data-dir")
-            .arg(self.data(name, id))
-            .env_remove("QUORATE_LOG")
-            .stderr(fs::File::create(&log).unwrap())
-            .spawn();
-        Node { child: Mutex::new(child.unwrap()), log, http }
-    }
-
-    fn spawn_all(&self, name: &str, ports: &[u16]) -> Vec<Node> {
-        (1..=ports.len()).map(|id| self.spawn(name, id, ports)).collect()
-    }
-
-    async fn start_all(&self, name: &str, ports: &[u16]) -> Vec<Node> {
-        let nodes = self.spawn_all(name, ports);
-        for node in &nodes {
-            node.ready().await;
-        }
-        nodes
-    }
-
     /// Creates the stopped cluster `original`, and copies it to each of `copies`.
     async fn create(&self, ports: &[u16], copies: &[&str]) {
         drop(self.start_all("original", ports).await);
@@ -93,50 +27,38 @@ impl Machine {
         assert!(output.status.success(), "{output:?}");
     }
 
+    fn identity(&self, name: &str, id: usize) -> Value {
+        serde_json::from_slice(&fs::read(self.data(name, id).join("node.json")).unwrap()).unwrap()
+    }
+
     async fn await_recorded(&self, name: &str, id: usize, port: u16) {
         eventually("the node records its address", async || {
-            let file = fs::read(self.data(name, id).join("node.json")).unwrap();
-            let identity: Value = serde_json::from_slice(&file).unwrap();
-            (identity["address"]["recorded"] == format!("{}:{port}", self.ip)).then_some(())
+            (self.identity(name, id)["address"]["recorded"] == self.address(port)).then_some(())
         })
         .await;
+    }
+
+    async fn await_duplicate_recorded(&self, name: &str, id: usize) {
+        eventually("the node records the duplicate", async || {
+            self.identity(name, id).get("duplicated").cloned()
+        })
+        .await;
+    }
+
+    /// Makes a stopped node's directory that of a process which fell silent before it learned of its copy.
+    fn forget_duplicates(&self, name: &str, id: usize) {
+        let mut identity = self.identity(name, id);
+        identity.as_object_mut().unwrap().remove("duplicated").unwrap();
+        fs::write(self.data(name, id).join("node.json"), identity.to_string()).unwrap();
     }
 }
 
 impl Node {
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
-    /// Waits until the node logs `message`, and returns `false` if it exits instead.
-    async fn logs(&self, message: &str) -> bool {
-        eventually(message, async || {
-            let exit = self.child.lock().unwrap().try_wait().unwrap();
-            assert!(exit.is_none_or(|status| !status.success()));
-            let is_logged = self.log().contains(&format!(r#""message":"{message}""#));
-            (is_logged || exit.is_some()).then_some(is_logged)
-        })
-        .await
-    }
-
-    async fn ready(&self) {
-        assert!(self.logs("ready to accept requests").await, "{}", self.log());
-    }
-
     async fn assert_refused(&self) {
         assert!(!self.logs("serving").await, "the copy has started");
         let log = self.log();
         for expected in ["is a copy of node", "backup create", "backup restore", "--replace-original"] {
             assert!(log.contains(expected), "{expected} is not in {log}");
-        }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Ok(child) = self.child.get_mut() {
-            let _ = child.kill();
-            let _ = child.wait();
         }
     }
 }
@@ -200,21 +122,77 @@ async fn copy_is_checked_at_each_start_until_its_cluster_records_the_address() {
 
 #[tokio::test]
 #[ignore = "slow: over a second of CPU time"]
-async fn copy_of_a_stopped_node_has_moved_and_neither_stops_at_its_recorded_address() {
+async fn copy_and_original_that_run_at_once_are_refused_until_the_node_is_replaced() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["copy"]).await;
-    let others = [1, 2].map(|id| machine.spawn("original", id, &PRODUCTION));
-    for (id, original) in (1..).zip(&others) {
+    let [one, two] = [1, 2].map(|id| machine.spawn("original", id, &PRODUCTION));
+    for (id, original) in [(1, &one), (2, &two)] {
         original.ready().await;
         machine.spawn("copy", id, &STAGING).assert_refused().await;
     }
+
+    // The copy of a stopped node looks like a node that has moved, until the original returns.
     let moved = machine.spawn("copy", 3, &STAGING);
     moved.ready().await;
     machine.await_recorded("copy", 3, STAGING[2]).await;
     let original = machine.spawn("original", 3, &PRODUCTION);
-    assert!(original.logs("serving").await);
-    drop(moved);
-    assert!(machine.spawn("copy", 3, &STAGING).logs("serving").await);
+
+    let [first, second] = [PRODUCTION[2], STAGING[2]].map(|port| machine.address(port));
+    for process in [original, moved] {
+        let log = process.failure().await;
+        assert!(log.contains(&format!("as node 3 at once, at {first} and at {second}")), "{log}");
+    }
+
+    // The refusal outlasts a restart of the cluster, even for a process that has not recorded it.
+    let finding = format!("two processes have run as node 3, at {first} and {second}");
+    machine.await_duplicate_recorded("original", 1).await;
+    drop((one, two));
+    machine.forget_duplicates("original", 3);
+    let [one, two] = [1, 2].map(|id| machine.spawn("original", id, &PRODUCTION));
+    one.ready().await;
+    two.doctor_reports(&finding).await;
+    assert!(machine.spawn("original", 3, &PRODUCTION).failure().await.contains("as node 3 at once"));
+    assert!(!machine.spawn("copy", 3, &STAGING).logs("serving").await);
+
+    let (is_removed, output) = one.run(&["node", "remove", "3", "--yes"]);
+    assert!(is_removed, "{output}");
+    let successor = machine.spawn_with("original", 4, PRODUCTION[2], &PRODUCTION, &[]);
+    successor.ready().await;
+    one.doctor_reports("3/3 nodes up").await;
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn copy_that_starts_while_its_original_is_paused_is_found_when_that_resumes() {
+    let machine = Machine::new();
+    machine.create(&PRODUCTION, &["copy"]).await;
+    let originals = machine.start_all("original", &PRODUCTION).await;
+
+    originals[1].signal(Signal::STOP);
+    let copy = machine.spawn("copy", 2, &STAGING);
+    assert!(copy.logs("serving").await, "{}", copy.log());
+    originals[1].signal(Signal::CONT);
+
+    for process in [&originals[1], &copy] {
+        assert!(process.failure().await.contains("two processes have run as node 2"));
+    }
+    originals[2].doctor_reports("two processes have run as node 2").await;
+    let (is_written, output) = originals[0].run(&["set", "key", "value"]);
+    assert!(is_written, "{output}");
+}
+
+#[tokio::test]
+#[ignore = "slow: over a second of CPU time"]
+async fn copy_with_the_advertised_address_of_its_original_is_found() {
+    let machine = Machine::new();
+    machine.create(&PRODUCTION, &["copy"]).await;
+    let originals = machine.start_all("original", &PRODUCTION).await;
+
+    let advertised = format!("--advertise-peer={}", machine.address(PRODUCTION[1]));
+    let copy = machine.spawn_with("copy", 2, STAGING[1], &PRODUCTION, &[&advertised]);
+
+    assert!(copy.failure().await.contains("two processes have run as node 2"));
+    originals[0].doctor_reports(&format!("(listening on {})", machine.address(STAGING[1]))).await;
 }
 
 #[tokio::test]

@@ -81,6 +81,7 @@ impl Status {
             disk_full: disk.full,
             clock_ms: Some(clock::wall_ms()),
             certificate_expires_ms: self.security.expires_ms(),
+            duplicate_addresses: Vec::new(),
             seen: None,
         }
     }
@@ -205,7 +206,12 @@ impl Status {
         let is_drained = self.metadata.get().is_some_and(|metadata| metadata.drained.contains(&node))
             && view.state == NodeState::Active;
         let state = if is_drained { NodeState::Drained } else { view.state };
-        NodeView { http, peer, zone, state, seen: self.storage.transport.health(node).map(seen), ..view }
+
+        let transport = &self.storage.transport;
+        let duplicate_addresses = transport.watch_duplicated().borrow().get(&node).cloned();
+        let duplicate_addresses = duplicate_addresses.map(Vec::from).unwrap_or_default();
+        let seen = transport.health(node).map(seen);
+        NodeView { http, peer, zone, state, duplicate_addresses, seen, ..view }
     }
 
     /// Returns every group as seen by its leader, falling back to the local replica or the metadata.

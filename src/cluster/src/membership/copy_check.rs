@@ -3,6 +3,7 @@
 //! A copy has the ids and the peer addresses of its original, so it looks like a node that has moved. A node
 //! that starts at another address than its recorded one therefore first searches for a running process with
 //! its id. If one responds, the data directory is marked as a copy until an operator removes the mark.
+//! A copy that escapes this search is found once both processes run ([`super::duplicated_nodes`]).
 
 use std::collections::BTreeSet;
 
@@ -12,6 +13,7 @@ use quorate_node::storage::identity::{IdentityFile, NodeIdentity, OwnAddress};
 use quorate_primitives::NodeId;
 use quorate_transport::peer::{Duplicate, Transport};
 
+use super::duplicated_nodes::refuse_if_duplicated;
 use crate::limits::COPY_CHECK_TIMEOUT;
 
 /// The reason why a copy does not start.
@@ -29,8 +31,10 @@ struct CopyRefused {
     data_dir: String,
 }
 
-/// Fails if the data directory is marked as a copy.
+/// Fails if the data directory is marked as a copy, or has run at the same time as one.
 pub(crate) fn refuse_known_copy(config: &Config, identity: &NodeIdentity) -> anyhow::Result<()> {
+    refuse_if_duplicated(identity)?;
+
     let Some(original) = identity.original.clone() else { return Ok(()) };
     Err(CopyRefused { node: identity.node, original, data_dir: config.data_dir.display().to_string() }.into())
 }

@@ -7,6 +7,7 @@
 pub(crate) mod address_discovery;
 pub(crate) mod bootstrap;
 pub(crate) mod copy_check;
+pub(crate) mod duplicated_nodes;
 mod manual_placement;
 pub(crate) mod own_address;
 pub(crate) mod replica_gc;

@@ -3,6 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use quorate_config::Config;
+use quorate_node::storage::NodeIdentity;
+use quorate_transport::tls::Security;
 
 /// Addresses that are reserved for documentation (RFC 5737 and 3849), and so are reached by the default
 /// route.
@@ -31,6 +33,43 @@ pub(crate) fn announced(config: &Config, advertised: Option<&str>, bound: Socket
     let loopback = if bound.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
     let ip = destinations.filter_map(source_towards).find(is_usable).unwrap_or(loopback);
     SocketAddr::new(ip, bound.port()).to_string()
+}
+
+/// Names a process by its announced peer address. A copy may have the same one, so the name includes the
+/// listen address if that differs.
+pub(crate) fn describe_process(announced: &str, bound: SocketAddr) -> String {
+    if bound.ip().is_unspecified() || bound.to_string() == announced {
+        return announced.to_owned();
+    }
+    format!("{announced} (listening on {bound})")
+}
+
+/// Checks that peers accept this node's certificate at its announced peer `address`.
+///
+/// # Errors
+/// If they do not, and the node would bootstrap or join a cluster with others. A member only logs the
+/// problem, because its groups may need it, and a single node has no peer to verify its certificate.
+pub(crate) fn check_certificate(
+    config: &Config,
+    security: &Security,
+    identity: &NodeIdentity,
+    address: &str,
+) -> anyhow::Result<()> {
+    let Some(certificate) = security.peers().filter(|_| config.accepts_peers) else { return Ok(()) };
+    let is_single = match &identity.cluster {
+        Some(cluster) => cluster.peers.keys().all(|&peer| peer == config.id),
+        None => config.bootstrap_expect == 1 && config.seeds.iter().all(|seed| seed == address),
+    };
+    if is_single {
+        return Ok(());
+    }
+
+    match certificate.require_address(address) {
+        Err(error) if identity.cluster.is_none() => return Err(error.into()),
+        Err(error) => tracing::error!(%error, "peers will refuse this node's certificate"),
+        Ok(()) => {}
+    }
+    Ok(())
 }
 
 /// Returns the address from which this machine would reach `destination`. Connecting a UDP socket sends

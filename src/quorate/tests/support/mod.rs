@@ -5,6 +5,7 @@ mod auth_subprocess;
 mod certs;
 mod cluster;
 mod http_client;
+pub(crate) mod machine;
 mod namespace;
 mod process;
 mod resp_client;

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{dial, metric, single};
-use crate::support::{Certs, Process, eventually, today, yesterday};
+use crate::support::{Certs, Cluster, Process, eventually, today, yesterday};
 
 /// Returns the certificate that a server presents.
 async fn server_certificate(dialer: &Dialer, to: SocketAddr) -> Vec<u8> {
@@ -119,4 +119,24 @@ async fn sighup_reloads_certificates() {
     process.signal(Signal::HUP);
     let changed = async || (server_certificate(&dialer, process.resp).await != before).then_some(());
     eventually("the new certificate is presented", changed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_certificate_of_another_host_is_not_loaded() {
+    let certs = Certs::new();
+    certs.issue("peer", CertificatePurpose::Node, today());
+    let cluster = Cluster::of_with(2, |config| {
+        certs.configure(config, "node");
+        config.peer_tls_cert = Some(certs.file("peer.pem"));
+        config.peer_tls_key = Some(certs.file("peer.key"));
+    })
+    .await;
+    let server = &cluster.servers[0];
+
+    certs.issue_for("peer", &["another-node".to_owned()], CertificatePurpose::Node, today());
+    server.security.reload();
+
+    let refused = "quorate_tls_reloads_total{certificate=\"peer\",outcome=\"refused\"}";
+    assert_eq!(metric(&certs.dialer(), server.http, refused).await, 1);
+    cluster.stop().await;
 }

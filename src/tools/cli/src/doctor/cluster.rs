@@ -98,12 +98,29 @@ fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("nodes");
     let nodes = &cluster.nodes;
     let up = format!("{}/{} nodes up", nodes.iter().filter(is_reachable).count(), nodes.len());
-    for NodeView { id, http, peer, .. } in nodes.iter().filter(|node| !is_reachable(node)) {
+    for NodeView { id, http, peer, duplicate_addresses, .. } in
+        nodes.iter().filter(|node| !is_reachable(node))
+    {
+        if !duplicate_addresses.is_empty() {
+            let addresses = duplicate_addresses.join(" and ");
+            let detail = format!(
+                "two processes have run as node {id}, at {addresses}, so the cluster refuses both; {up}"
+            );
+            let replace = format!("run: quorate node remove {id}, then add an empty node with a new id");
+            let hint = format!(
+                "{}; see \"A copy of a data directory\" in docs/operations/runbook.md",
+                needing_quorum(cluster, &replace)
+            );
+            check.problem(detail, hint);
+            continue;
+        }
+
         if let Some(new) = nodes.iter().filter(is_reachable).find(|other| other.peer == *peer) {
             let hint = "wait: the cluster removes it after the repair, unless rebalancing is paused";
             check.problem(format!("node {id} ({http}) has been replaced by node {}; {up}", new.id), hint);
             continue;
         }
+
         let if_lost = match cluster.groups_in(HealthState::Unavailable).as_slice() {
             [] => format!(
                 "if its machine is lost, run: quorate node remove {id}, then add a node with a new id"

@@ -1,11 +1,12 @@
 //! `quorate doctor`: diagnoses problems and suggests remedies.
 //!
-//! It checks a cluster through its endpoints ([`cluster`]), or a local data directory ([`host_checks`]). It
-//! changes no data or setting, and writes only a temporary file in that directory. The exit code is 0 if all
-//! checks pass, and 1 otherwise.
+//! It checks a cluster through its endpoints ([`cluster`], [`settings`]), or a local data directory
+//! ([`host_checks`]). It changes no data or setting, and writes only a temporary file in that directory. The
+//! exit code is 0 if all checks pass, and 1 otherwise.
 
 mod cluster;
 mod host_checks;
+mod settings;
 
 use std::path::PathBuf;
 
@@ -81,7 +82,11 @@ async fn check_cluster(session: &ApiSession, has_verified: bool) -> Result<Vec<F
     let view = session.client.call(status::request()).await?.read()?;
     let groups = CliRequest::get("/v1/cluster/groups");
     let groups: Vec<GroupView> = session.client.call(groups).await?.rows("groups")?;
-    Ok(cluster::examine(&view, &groups, has_verified))
+    let configured = session.client.call(CliRequest::get("/v1/cluster/config")).await?.read()?;
+
+    let mut findings = cluster::examine(&view, &groups, has_verified);
+    findings.extend(settings::examine(&configured));
+    Ok(findings)
 }
 
 fn cluster_unavailable(failure: &Failure) -> Finding {
