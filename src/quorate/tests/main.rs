@@ -17,6 +17,7 @@ mod log_filter;
 mod memory_release;
 mod metrics_and_alerts;
 mod mirror;
+mod misconfiguration;
 mod old_metadata;
 mod orchestration;
 #[cfg(feature = "otlp")]
