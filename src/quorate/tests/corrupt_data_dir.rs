@@ -36,6 +36,23 @@ async fn node_with_a_missing_log_does_not_start() {
     node.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_whose_identity_is_missing_does_not_bootstrap_over_its_log() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let config = Config { data_dir: dir.path().to_owned(), bootstrap_expect: 1, ..fresh_config(1) };
+    stopped_node(&config).await;
+
+    let identity = dir.path().join("node.json");
+    let aside = dir.path().join("aside");
+    std::fs::rename(&identity, &aside).unwrap();
+    let refused = ClusterNode::start(config.clone(), config.http).await.unwrap_err();
+    assert!(format!("{refused:#}").contains("has a log but no node.json"), "{refused:#}");
+    assert!(!identity.exists(), "no new identity may be created");
+
+    std::fs::rename(&aside, &identity).unwrap();
+    stopped_node(&config).await;
+}
+
 /// Starts a node, lets it write a few log batches, and stops it.
 async fn stopped_node(config: &Config) {
     let node = ClusterNode::start(config.clone(), config.http).await.unwrap();

@@ -12,6 +12,7 @@ use quorate_config::node_defaults::StoredNode;
 use quorate_group::{Divergence, LogFloor, ManualRepairs};
 use quorate_primitives::{GroupId, NodeId};
 use quorate_transport::peer::DuplicatedNodes;
+use quorate_wal::SharedLog;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::{BootstrapPlan, random_id};
@@ -182,8 +183,8 @@ impl IdentityFile {
     /// Opens or creates the identity file of a data directory.
     ///
     /// # Errors
-    /// If the directory belongs to another node, the directory or the file cannot be created, or
-    /// [`Self::read`] fails.
+    /// If the directory belongs to another node, it has a log but no identity, the directory or the file
+    /// cannot be created, or [`Self::read`] fails.
     pub fn open(data_dir: &Path, node: NodeId) -> anyhow::Result<Self> {
         create_durably(data_dir).with_context(|| format!("creating {}", data_dir.display()))?;
         let path = data_dir.join(FILE);
@@ -198,6 +199,16 @@ impl IdentityFile {
             }
             return Ok(Self { path, identity });
         }
+
+        // The identity is written before the log, so a log without one has lost it. Under a new identity, its
+        // votes and entries would be taken for those of another node or cluster.
+        ensure!(
+            !SharedLog::exists(&data_dir.join("log"))?,
+            "{} has a log but no {FILE}, so it is incomplete; put that file back, or start a new node with an \
+             empty data directory (docs/operations/runbook.md)",
+            data_dir.display()
+        );
+
         let identity = NodeIdentity {
             format_version: FORMAT,
             node,
