@@ -143,6 +143,14 @@ async fn copy_and_original_that_run_at_once_are_refused_until_the_node_is_replac
         assert!(log.contains(&format!("as node 3 at once, at {first} and at {second}")), "{log}");
     }
 
+    // No repair advises to start either directory.
+    for arguments in [&["repair"][..], &["repair", "--replace-original", "--yes"]] {
+        let output =
+            quorate().args(arguments).arg("--data-dir").arg(machine.data("copy", 3)).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains("two processes have run as node 3"), "{text}");
+    }
+
     // The refusal outlasts a restart of the cluster, even for a process that has not recorded it.
     let finding = format!("two processes have run as node 3, at {first} and {second}");
     machine.await_duplicate_recorded("original", 1).await;

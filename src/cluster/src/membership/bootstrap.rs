@@ -144,9 +144,9 @@ impl Bootstrap {
                 }
                 Ok(ProbeResponse::OtherName(theirs)) => {
                     let why = name_mismatch(&theirs, &me.cluster_name);
-                    survey.add_missing(&seed, &format!("its cluster refuses this node: {why}"));
+                    survey.add_missing(&seed, &format!("it refuses this node: {why}"));
                     if seen.reported.insert(seed.clone()) {
-                        tracing::warn!(seed, why, "the cluster of a seed refuses this node");
+                        tracing::warn!(seed, why, "a seed refuses this node");
                     }
                 }
                 Ok(ProbeResponse::Refused(why)) => {

@@ -28,6 +28,8 @@ use raft_store::{GroupLog, recovery, replay_offline};
 
 pub use raft_store::repair::{CommandAddress, KeyAddress};
 
+use crate::membership::duplicated_nodes::refuse_if_duplicated;
+
 /// The data directory of a stopped node. It is locked while this value exists.
 #[derive(Debug)]
 pub struct OfflineNode {
@@ -156,6 +158,11 @@ impl OfflineNode {
     /// Describes where the original was found running, if the data directory is marked as a copy.
     pub fn original(&self) -> Option<&str> {
         self.identity.original.as_deref()
+    }
+
+    /// Explains why the node may never start again, if it has run in two processes at once.
+    pub fn duplication(&self) -> Option<String> {
+        refuse_if_duplicated(&self.identity).err().map(|error| error.to_string())
     }
 
     /// Durably removes the mark of a copy. The node is marked again if it still finds its original.

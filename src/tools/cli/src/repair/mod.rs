@@ -92,6 +92,11 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
 
 async fn replace_original(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
+    if let Some(duplication) = node.duplication() {
+        node.close().await.map_err(failed)?;
+        return Err(failed(anyhow::Error::msg(duplication)));
+    }
+
     let was_copy = node.original().is_some();
     let replaced = node.original().map_or(Ok(()), |original| {
         let plan = format!(
@@ -120,7 +125,9 @@ async fn report_intact_log(args: &RepairArgs, mut output: Output) -> Result<(), 
     let mut corrupt = Vec::new();
     // A node that never joined a cluster has no snapshots.
     if let Ok(node) = OfflineNode::open(&args.data_dir).await {
-        if let Some(original) = node.original() {
+        if let Some(duplication) = node.duplication() {
+            text = format!("The log is intact, but the node must be replaced: {duplication}.");
+        } else if let Some(original) = node.original() {
             text = format!(
                 "The log is intact, but this is a copy of the node that was running {original}. It starts \
                  only after --replace-original."
