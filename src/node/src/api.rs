@@ -29,9 +29,9 @@ use crate::features::read_through::Loaders;
 use crate::requests::Requests;
 use crate::storage::Storage;
 use crate::{
-    BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror, Namespaces, Node,
-    NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage, Scope, Scripts,
-    TransferCharge, UserSettings, Users, Watches, WriteOk,
+    Acknowledge, BlockedKeys, Completed, FillLeases, Functions, ImportCounts, KeyCount, Locks, Mirror,
+    Namespaces, Node, NodeInner, Order, RangeReader, Read, ReadOk, ReadThrough, RespBridge, Scan, ScanPage,
+    Scope, Scripts, TransferCharge, UserSettings, Users, Watches, WriteOk,
 };
 
 impl Node {
@@ -119,7 +119,7 @@ impl Node {
         self.inner.requests.router.group_of(key.slot())
     }
 
-    /// Executes one write on the leader of the key's group.
+    /// Executes one write on the leader of the key's group, and returns after it is committed and applied.
     ///
     /// A command that the state machine rejects, for example because its condition is not met, is no error:
     /// its reply is `Reply::Rejected`.
@@ -139,45 +139,36 @@ impl Node {
     ///   before the deadline.
     /// - `internal`: a bug, or a malformed response.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<WriteOk> {
-        self.write_many(&[command], deadline).await.swap_remove(0)
+        self.inner.requests.write(&command, Acknowledge::AfterCommit, deadline).await
     }
 
-    /// Executes independent writes: a pipeline with [`Order::PerGroup`], each of whose commands gets a
-    /// result.
+    /// Executes independent writes, and returns after they are committed and applied. This is a pipeline with
+    /// [`Order::PerGroup`], each of whose commands gets a result.
     pub async fn write_many(&self, writes: &[Command], deadline: Instant) -> Vec<Result<WriteOk>> {
-        let results =
-            self.write_pipeline(writes, Order::PerGroup, ReplicationMode::SemiSync, deadline).await.results;
-        assert_eq!(results.len(), writes.len(), "invariant 11: each write gets its own result");
-        results
+        let written = self.write_pipeline(writes, Order::PerGroup, Acknowledge::AfterCommit, deadline).await;
+        assert_eq!(written.results.len(), writes.len(), "invariant 11: each write gets its own result");
+        written.results
     }
 
     /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails
     /// individually.
     ///
-    /// They use the stronger of `weakest` and each namespace's replication mode. With `async`, an
-    /// unconditional set returns only `Reply::Done`. [`Order::Pipeline`] is relaxed if `ordered-pipelines` is
-    /// off, or if no command returns stored data or is in a `sync` namespace.
+    /// [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data or
+    /// is in a `sync` namespace.
     pub async fn write_pipeline(
         &self,
         writes: &[Command],
         order: Order,
-        weakest: ReplicationMode,
+        acknowledge: Acknowledge,
         deadline: Instant,
     ) -> Completed<WriteOk> {
-        if let Err(error) = self.admit_writes(writes) {
-            return Completed { results: vec![Err(error); writes.len()], stop: None };
-        }
-        let written = self.inner.requests.write_pipeline(writes, order, weakest, deadline).await;
-        self.inner.requests.operations.written(writes, &written.results);
-        written
-    }
+        let requests = &self.inner.requests;
 
-    /// Traces writes, and charges them to the rate limits of their namespaces.
-    fn admit_writes(&self, writes: &[Command]) -> Result<()> {
-        let Some(first) = writes.first() else { return Ok(()) };
-        trace::record_access(AccessKind::Write, writes.len(), first.key());
-        let namespaces = writes.iter().filter_map(|write| Some(write.key()?.namespace()));
-        self.inner.requests.writer.admission.check_rate_limits(namespaces)
+        if let [command] = writes {
+            let result = requests.write(command, acknowledge, deadline).await;
+            return Completed { results: vec![result], stop: None };
+        }
+        requests.write_pipeline(writes, order, acknowledge, deadline).await
     }
 
     /// Executes one read.

@@ -88,7 +88,7 @@ pub use quorate_transport::peer::PeerState;
 use quorate_transport::tls::Security;
 pub use reads::heavy_read::RangeReader;
 pub use reads::{KeyCount, Scan, ScanPage, Scope};
-pub use request_types::{Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
+pub use request_types::{Acknowledge, Completed, Few, Order, Read, ReadOk, Stop, WriteOk};
 use requests::Requests;
 use storage::Storage;
 pub use storage::identity::{set_aside_removed_node, stored_node};

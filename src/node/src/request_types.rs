@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::error::Result;
+use quorate_config::namespace::ReplicationMode;
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Condition, Reply};
@@ -99,6 +100,29 @@ pub enum Order {
     /// The order of the pipeline within each group. Groups execute their shares independently, and to the
     /// end.
     PerGroup,
+}
+
+/// When a write may be acknowledged. A request can only ask for more than its namespace's replication mode,
+/// and never for less.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Acknowledge {
+    /// After the write is committed and applied, even in an `async` namespace. In a `sync` namespace, which
+    /// is the default, a write is committed once it is on the disks of a majority.
+    AfterCommit,
+    /// As soon as the leader has the write, if it is an unconditional set in an `async` namespace. Its reply
+    /// is then only `Reply::Done`. Every other write is acknowledged after its commit.
+    EarlyIfAsync,
+}
+
+impl Acknowledge {
+    /// Returns the weakest replication mode that keeps this promise. The writer raises it to the modes of the
+    /// write's namespaces.
+    pub(crate) fn weakest_mode(self) -> ReplicationMode {
+        match self {
+            Self::AfterCommit => ReplicationMode::SemiSync,
+            Self::EarlyIfAsync => ReplicationMode::Async,
+        }
+    }
 }
 
 /// The leading commands of a pipeline that were executed. The others have had no effect, and must be

@@ -7,8 +7,7 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_checker::hash_field;
 use quorate_checker::history::{Consistency, Input, Outcome, Output, Seen};
 use quorate_cluster::ClusterNode;
-use quorate_config::namespace::ReplicationMode;
-use quorate_node::{Order, WriteOk};
+use quorate_node::{Acknowledge, Order, WriteOk};
 use quorate_state::command::{Command, Get, Reply};
 use quorate_state::map::ValuePart;
 use tokio::time::Instant;
@@ -92,7 +91,7 @@ pub(crate) async fn write_pipeline(
     order: Order,
     deadline: Instant,
 ) -> Vec<Result<WriteOk>> {
-    let mut results = node.write_pipeline(writes, order, ReplicationMode::SemiSync, deadline).await.results;
+    let mut results = node.write_pipeline(writes, order, Acknowledge::AfterCommit, deadline).await.results;
     results.resize(writes.len(), Err(Error::not_applied(ErrorKind::TooLarge, "the pipeline stopped early")));
     results
 }

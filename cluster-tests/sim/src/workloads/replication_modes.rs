@@ -11,8 +11,8 @@ use quorate_cluster::ClusterNode;
 use quorate_config::namespace::ReplicationMode;
 use quorate_config::read_consistency::Consistency;
 use quorate_group::limits::ASYNC_LAG_MAX;
-use quorate_node::Order;
 use quorate_node::Read;
+use quorate_node::{Acknowledge, Order};
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_state::command::{Command, Condition, Content, Expiry, Reply, Set};
 use quorate_state::map::ValuePart;
@@ -174,8 +174,12 @@ async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Rep
     let expiry = Expiry::Default;
     let condition = Condition::None;
     let set = [Command::Set(Set { key: key.clone(), value: Bytes::new(), content, expiry, condition })];
-    let written =
-        node.write_pipeline(&set, Order::Pipeline, ReplicationMode::Async, Instant::now() + REQUEST_TIMEOUT);
+    let written = node.write_pipeline(
+        &set,
+        Order::Pipeline,
+        Acknowledge::EarlyIfAsync,
+        Instant::now() + REQUEST_TIMEOUT,
+    );
     let written = written.await.results.pop();
     let Some(Ok(written)) = written else { return };
     let _ = sender.send(written.reply);

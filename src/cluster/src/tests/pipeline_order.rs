@@ -3,9 +3,8 @@
 use futures_util::future::join_all;
 use quorate_api::error::Result;
 use quorate_api::types::OperationState;
-use quorate_config::namespace::ReplicationMode;
 use quorate_config::read_consistency::Consistency;
-use quorate_node::{Completed, Order, Read, Stop, WriteOk};
+use quorate_node::{Acknowledge, Completed, Order, Read, Stop, WriteOk};
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Condition, Get, Incr, Rejection, Rename, Reply, Txn};
 use quorate_state::map::ValuePart;
@@ -38,7 +37,7 @@ fn beside(other: &Key, name: &str) -> Key {
 }
 
 async fn pipeline(node: &ClusterNode, commands: &[Command]) -> Vec<Result<WriteOk>> {
-    node.write_pipeline(commands, Order::Pipeline, ReplicationMode::SemiSync, within(LONG)).await.results
+    node.write_pipeline(commands, Order::Pipeline, Acknowledge::AfterCommit, within(LONG)).await.results
 }
 
 /// Executes all commands, resubmitting those that were cut off.
@@ -157,7 +156,7 @@ async fn large_replies_cut_off_a_suffix_that_has_not_taken_effect() {
     let commands: Vec<Command> =
         keys.iter().cycle().take(64).flat_map(|key| [incr(&count), get(key)]).collect();
     let Completed { results, stop } =
-        node.write_pipeline(&commands, Order::Pipeline, ReplicationMode::SemiSync, within(LONG)).await;
+        node.write_pipeline(&commands, Order::Pipeline, Acknowledge::AfterCommit, within(LONG)).await;
     let executed = results.len();
     assert!((1..commands.len()).contains(&executed), "{executed}");
     assert!(

@@ -32,7 +32,7 @@ use crate::routing::namespace_identity::uses_names;
 use crate::routing::should_reroute;
 use crate::txn::staged_writes::has_staged_value;
 use crate::txn::{CommitOptions, Work};
-use crate::{Completed, Few, Order, Stop, WriteOk};
+use crate::{Acknowledge, Completed, Few, Order, Stop, WriteOk};
 
 /// Consecutive pending commands that take effect in one step.
 #[derive(Debug, Default)]
@@ -63,42 +63,62 @@ impl Requests {
         &self,
         writes: &[Command],
         order: Order,
-        weakest: ReplicationMode,
+        acknowledge: Acknowledge,
         deadline: Instant,
     ) -> Completed<WriteOk> {
+        if let Err(error) = self.admit_writes(writes) {
+            return Completed { results: vec![Err(error); writes.len()], stop: None };
+        }
+
         let reply_bytes = AtomicUsize::new(0);
-        let is_single = writes.len() == 1;
-        let is_unordered = is_single || order == Order::PerGroup || self.may_reorder(writes);
-        let may_divide = !is_single && (is_unordered || !self.router.storage.config().ordered_pipelines);
+        let is_unordered = order == Order::PerGroup || self.may_reorder(writes);
+        let may_divide = is_unordered || !self.router.storage.config().ordered_pipelines;
         let by_group = if may_divide { self.divide_by_group(writes) } else { None };
         let limit = match (is_unordered, &by_group) {
             (true, _) => ReplyLimit::Refuse(&reply_bytes),
             (false, Some(_)) => ReplyLimit::ChargeClient,
             (false, None) => ReplyLimit::Stop,
         };
-        // A group holds back the commands after a retried one only within a proposal, which `async` writes
-        // lack.
-        let weakest = if is_unordered { weakest } else { weakest.min(ReplicationMode::SemiSync) };
+
+        // If a command must be retried, its group holds back the later commands of the same proposal. Writes
+        // that are acknowledged early belong to no proposal, so they could overtake it.
+        let acknowledge = if is_unordered { acknowledge } else { Acknowledge::AfterCommit };
+
         let mut results = if let Some(by_group) = by_group {
             let pipelines = by_group.iter().map(|indexes| {
                 let own: Vec<Command> = indexes.iter().map(|&index| writes[index].clone()).collect();
-                async move { self.write_in_order(&own, limit, weakest, deadline).await }
+                async move { self.write_in_order(&own, limit, acknowledge, deadline).await }
             });
             let results = join_all(pipelines).await.into_iter().flatten();
             let mut results: Vec<_> = by_group.into_iter().flatten().zip(results).collect();
             results.sort_by_key(|(index, _)| *index);
             results.into_iter().map(|(_, result)| result).collect()
         } else {
-            self.write_in_order(writes, limit, weakest, deadline).await
+            self.write_in_order(writes, limit, acknowledge, deadline).await
         };
+
+        let mut stop = (results.len() < writes.len()).then_some(Stop::Limit);
         if order == Order::Pipeline
-            && !is_single
             && let Some(refused) = first_refused_for_others(writes, &results)
         {
             results.truncate(refused);
-            return Completed { results, stop: Some(Stop::OutOfSpace) };
+            stop = Some(Stop::OutOfSpace);
         }
-        Completed::prefix(results, writes.len())
+
+        self.operations.written(writes, &results);
+        Completed { results, stop }
+    }
+
+    /// Executes a command whose keys are in several groups, as a pipeline of one segment.
+    pub(super) async fn write_across_groups(
+        &self,
+        command: &Command,
+        acknowledge: Acknowledge,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        // Every limit lets the first command run to its end, so there is a result.
+        let writes = slice::from_ref(command);
+        self.write_in_order(writes, ReplyLimit::Stop, acknowledge, deadline).await.swap_remove(0)
     }
 
     /// Executes one segment after the other.
@@ -106,13 +126,13 @@ impl Requests {
         &self,
         writes: &[Command],
         limit: ReplyLimit<'_>,
-        weakest: ReplicationMode,
+        acknowledge: Acknowledge,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
         let started_at = Instant::now();
         let mut segment_started_at = started_at;
         let mut deadline = Deadline::new(deadline, self.router.request_timeout());
-        let mut results: WriteResults = writes.iter().map(|_| None).collect();
+        let mut results: Vec<Option<Result<WriteOk>>> = writes.iter().map(|_| None).collect();
         let mut first = 0;
         let mut reply_bytes = 0;
         let mut commands_max = BATCH_COMMANDS_MAX;
@@ -126,8 +146,15 @@ impl Requests {
             match segment {
                 Err(error) => results[first] = Some(Err(error)),
                 Ok(Segment { indexes, groups, .. }) if groups.len() == 1 => {
-                    self.write_to_group(groups[0], &indexes, writes, &mut results, weakest, deadline.at())
-                        .await;
+                    self.write_to_group(
+                        groups[0],
+                        &indexes,
+                        writes,
+                        &mut results,
+                        acknowledge,
+                        deadline.at(),
+                    )
+                    .await;
                 }
                 // Boxing keeps the state of transactions out of the future of a write to one group.
                 Ok(segment) => {

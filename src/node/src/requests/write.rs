@@ -1,43 +1,94 @@
-//! Sends the commands of a pipeline that fit into one log entry to their group.
+//! Writes to one group: a single command, or those commands of a pipeline that fit into one log entry.
+//!
+//! Both use the same rules, which are the functions at the end of this file, to decide whether a response is
+//! final or the write must be sent again.
+
+use std::slice;
 
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::namespace::ReplicationMode;
 use quorate_group::{Batch, UsedNamespaces};
 use quorate_primitives::GroupId;
 use quorate_primitives::key::Key;
 use quorate_state::command::{Command, Rejection, Replies, Reply};
+use quorate_telemetry::trace;
+use quorate_telemetry::trace::AccessKind;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::Requests;
-use crate::WriteOk;
 use crate::errors::contention_timeout;
 use crate::metadata::ClusterMetadata;
 use crate::routing::{common_group, moving, should_reroute};
+use crate::{Acknowledge, WriteOk};
 
 /// The results in request order. `None` means that the write must still be sent or retried.
-pub(super) type WriteResults = Vec<Option<Result<WriteOk>>>;
+pub(super) type WriteResults = [Option<Result<WriteOk>>];
 
 impl Requests {
-    /// Sends the writes with these indexes as one batch, and records the results that are final.
+    /// Executes one write. See [`crate::Node::write`].
+    pub(crate) async fn write(
+        &self,
+        command: &Command,
+        acknowledge: Acknowledge,
+        deadline: Instant,
+    ) -> Result<WriteOk> {
+        let writes = slice::from_ref(command);
+        self.admit_writes(writes)?;
+
+        // The slot table is only a hint. If the slot has moved, or a transaction has locked the key, the
+        // group rejects the command without applying it, so it is safe to send it again.
+        let result = loop {
+            let group = match self.router.with_metadata(|metadata| group_of_command(metadata, command)) {
+                Ok(Some(group)) => group,
+                // Boxing keeps the state of transactions out of the future of a write to one group.
+                Ok(None) => break Box::pin(self.write_across_groups(command, acknowledge, deadline)).await,
+                Err(error) => break Err(error),
+            };
+
+            let batch = self.encode_batch(writes, &[0], acknowledge);
+            let response = self.writer.write_group(group, batch, deadline).await;
+
+            let has_moved = is_misrouted(&response, deadline);
+            let result = final_result(group, response, deadline);
+            if has_moved {
+                Box::pin(self.router.await_table()).await;
+            }
+            if let Some(result) = result {
+                break result;
+            }
+        };
+
+        self.operations.written(writes, slice::from_ref(&result));
+        result
+    }
+
+    /// Traces writes, and charges them to the rate limits of their namespaces.
+    pub(super) fn admit_writes(&self, writes: &[Command]) -> Result<()> {
+        let Some(first) = writes.first() else { return Ok(()) };
+        trace::record_access(AccessKind::Write, writes.len(), first.key());
+
+        let namespaces = writes.iter().filter_map(|write| Some(write.key()?.namespace()));
+        self.writer.admission.check_rate_limits(namespaces)
+    }
+
+    /// Sends the writes of a pipeline with these indexes as one batch, and records the results that are
+    /// final.
     pub(super) async fn write_to_group(
         &self,
         group: GroupId,
         indexes: &[usize],
         writes: &[Command],
         results: &mut WriteResults,
-        weakest: ReplicationMode,
+        acknowledge: Acknowledge,
         deadline: Instant,
     ) {
-        let batch =
-            encode_batch(self.router.metadata().as_deref(), writes, indexes).with_replication(weakest);
+        let batch = self.encode_batch(writes, indexes, acknowledge);
         let response = self.writer.write_group(group, batch, deadline).await;
-        let is_moving = match &response {
-            Ok(response) => response.replies.iter().any(is_not_owned),
-            Err(error) => should_reroute(error, deadline),
-        };
+
+        let has_moved = is_misrouted(&response, deadline);
         settle(group, indexes, response, results, deadline);
-        if is_moving {
+
+        if has_moved {
             Box::pin(self.router.await_table()).await;
         } else if let [first, .., last] = *indexes
             && results[first].is_some()
@@ -47,6 +98,25 @@ impl Requests {
             // got none of this log entry's budget, come first in the next entry.
             yield_now().await;
         }
+    }
+
+    /// Encodes the writes with these indexes. The namespaces of their keys decide about compression.
+    fn encode_batch(&self, writes: &[Command], indexes: &[usize], acknowledge: Acknowledge) -> Batch {
+        let metadata = self.router.metadata();
+        let compress_min_bytes = |namespace| metadata.as_ref()?.compress_min_bytes(namespace);
+
+        let bytes = indexes.iter().map(|&index| writes[index].total_bytes()).sum();
+        let mut commands = Vec::with_capacity(bytes);
+        let mut namespaces = UsedNamespaces::default();
+        for &index in indexes {
+            let write = &writes[index];
+            write.for_each_namespace(|namespace| namespaces.add(namespace));
+            write.with_compressed(&compress_min_bytes).as_ref().unwrap_or(write).put(&mut commands);
+        }
+
+        let mut batch = Batch::encoded(commands.into(), indexes.len());
+        batch.namespaces = namespaces;
+        batch.with_replication(acknowledge.weakest_mode())
     }
 }
 
@@ -58,20 +128,19 @@ pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) ->
     }
 }
 
-/// Encodes the writes with these indexes. The namespaces of their keys decide about compression.
-fn encode_batch(metadata: Option<&ClusterMetadata>, writes: &[Command], indexes: &[usize]) -> Batch {
-    let bytes = indexes.iter().map(|&index| writes[index].total_bytes()).sum();
-    let mut commands = Vec::with_capacity(bytes);
-    let mut namespaces = UsedNamespaces::default();
-    for &index in indexes {
-        let write = &writes[index];
-        write.for_each_namespace(|namespace| namespaces.add(namespace));
-        let compressed = write.with_compressed(&|namespace| metadata?.compress_min_bytes(namespace));
-        compressed.as_ref().unwrap_or(write).put(&mut commands);
+/// Returns whether a response shows that the local slot table is out of date.
+fn is_misrouted(response: &Result<Replies>, deadline: Instant) -> bool {
+    match response {
+        Ok(response) => response.replies.iter().any(is_not_owned),
+        Err(error) => should_reroute(error, deadline),
     }
-    let mut batch = Batch::encoded(commands.into(), indexes.len());
-    batch.namespaces = namespaces;
-    batch
+}
+
+/// Converts a group's response to the result of a single write. Returns `None` if it must be retried.
+fn final_result(group: GroupId, response: Result<Replies>, deadline: Instant) -> Option<Result<WriteOk>> {
+    let mut result = None;
+    settle(group, &[0], response, slice::from_mut(&mut result), deadline);
+    result
 }
 
 /// Converts a group's response to results. Writes that must be retried get none.
@@ -131,9 +200,7 @@ mod tests {
     /// Returns the result of a single write that got this response.
     fn result(response: Result<Reply>, deadline: Instant) -> Option<Result<WriteOk>> {
         let replies = response.map(|reply| Replies { time_ms: 5, replies: vec![reply] });
-        let mut results = vec![None];
-        settle(1, &[0], replies, &mut results, deadline);
-        results.remove(0)
+        final_result(1, replies, deadline)
     }
 
     #[test]

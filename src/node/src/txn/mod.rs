@@ -29,7 +29,6 @@ use delegation::Delegation;
 pub use prepares::PrepareCounts;
 use prepares::{Locking, Prepares};
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::namespace::ReplicationMode;
 use quorate_config::read_consistency::Consistency;
 use quorate_group::{Batch, GroupQuery, LatchId};
 use quorate_primitives::key::Key;
@@ -44,13 +43,13 @@ use staged_writes::has_staged_value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::WriteOk;
 use crate::errors::{contention_timeout, just_migrated, missing_reply, no_key, nothing_written};
 use crate::limits::{ROUTE_PAUSE, TXN_PROBE_TIMEOUT_DIVISOR, TXN_START_TIME_AGE_MAX};
 use crate::reads::{Reader, Views};
 use crate::routing::Router;
 use crate::rpc::GroupRead;
 use crate::writes::Writer;
+use crate::{Acknowledge, WriteOk};
 
 /// What the commit driver commits.
 #[derive(Debug, Clone, Copy)]
@@ -227,7 +226,8 @@ impl Coordinator {
         deadline: Instant,
     ) -> Result<WriteOk, Failure> {
         let command = share.with_results(Command::Txn(share.txn()));
-        let batch = Batch::new(&[command]).with_latch(latch).with_replication(ReplicationMode::SemiSync);
+        let weakest = Acknowledge::AfterCommit.weakest_mode();
+        let batch = Batch::new(&[command]).with_latch(latch).with_replication(weakest);
         let Replies { time_ms, replies } = self.writer.write_group(group, batch, deadline).await?;
         match last_reply(replies, group)? {
             Reply::Rejected(Rejection::Locked) => Err(Failure::Conflict(group)),

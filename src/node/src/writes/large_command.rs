@@ -4,7 +4,6 @@
 //! it is atomic and exactly-once like any other write.
 
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_config::namespace::ReplicationMode;
 use quorate_group::{Batch, Group};
 use quorate_primitives::GroupId;
 use quorate_primitives::chunk_size::chunk_bytes;
@@ -17,6 +16,7 @@ use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::Instant;
 
 use super::Writer;
+use crate::Acknowledge;
 use crate::deadline::Deadline;
 use crate::limits::UNSTAGED_CHUNKS_MAX;
 use crate::metadata::META_GROUP;
@@ -82,7 +82,7 @@ impl Writer {
         let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
             .with_lock_timeout(batch.lock_timeout)
-            .with_replication(batch.replication.min(ReplicationMode::SemiSync));
+            .with_replication(batch.replication.min(Acknowledge::AfterCommit.weakest_mode()));
         apply.namespaces = batch.namespaces.clone();
         drop(batch);
         let written = self.write_alone(group, apply, deadline.at()).await?;

@@ -211,11 +211,20 @@ impl Writer {
         batch: &Batch,
         deadline: Instant,
     ) -> Attempt<Replies> {
-        let mut attempt = pin!(self.send_write(node, group, batch, deadline));
+        tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
+        let mut attempt = pin!(async {
+            if node == self.router.id {
+                attempt_of(self.propose_local(group, batch.clone(), deadline).await)
+            } else {
+                self.forward_write(node, group, batch, deadline).await
+            }
+        });
+
         loop {
             if let Ok(attempt) = timeout(LEADER_CHECK_INTERVAL, &mut attempt).await {
                 return attempt;
             }
+
             let is_replaced = self.router.presumed_leader(group).is_some_and(|leader| leader != node);
             if is_replaced
                 || (self.router.storage.replicas.get(group).is_none() && self.router.has_failed(node))
@@ -229,22 +238,20 @@ impl Writer {
         }
     }
 
-    async fn send_write(
+    /// Sends a batch to another node, which passes it to its own [`Self::propose_local`].
+    async fn forward_write(
         &self,
         node: NodeId,
         group: GroupId,
         batch: &Batch,
         deadline: Instant,
     ) -> Attempt<Replies> {
-        tracing::debug!(target: TARGET, group, node, commands = batch.count, "route");
-        if node == self.router.id {
-            return attempt_of(self.propose_local(group, batch.clone(), deadline).await);
-        }
         let started = Instant::now();
         let body = rpc::put_write(group, millis_until(deadline), batch, trace::current_trace().as_deref());
         let response =
             self.router.storage.transport.call_unordered(node, rpc::WRITE, body, left(deadline)).await;
         record_forwarded(started);
+
         let why = match response.map(|response| rpc::forwarded(response, replies)) {
             Ok(Ok(Ok(Replies { replies, .. }))) if replies.len() != batch.count as usize => {
                 format!("the response has {} replies for {} commands", replies.len(), batch.count)

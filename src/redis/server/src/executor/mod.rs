@@ -29,8 +29,7 @@ use quorate_commands::planners::spec::Property;
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::parse::Frame;
 use quorate_config::Consistency;
-use quorate_config::namespace::ReplicationMode;
-use quorate_node::{Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
+use quorate_node::{Acknowledge, Completed, LoadedKey, Order, Read, ReadOk, Stop, WriteOk};
 use quorate_primitives::Few;
 use quorate_primitives::blocking;
 use quorate_primitives::key::Key;
@@ -405,14 +404,14 @@ impl Executor<'_> {
         // `OK`, and if the client neither tracks keys nor uses `WAIT`.
         let only_replies_ok = !run.needs_replies;
         let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
-        let weakest = if allows_async_ack { ReplicationMode::Async } else { ReplicationMode::SemiSync };
+        let acknowledge = if allows_async_ack { Acknowledge::EarlyIfAsync } else { Acknowledge::AfterCommit };
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
         let is_ordered = self.session.listener_kind == ListenerKind::Standalone
             || run.writes.iter().any(Command::may_return_data);
         // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume
         // halfway.
         let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
-        let written = self.node.write_pipeline(&run.writes, order, weakest, self.deadline).await;
+        let written = self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
             // After `WAIT` has returned 0, the client must repeat its write, and not only the `WAIT`.
