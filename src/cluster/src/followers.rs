@@ -8,6 +8,7 @@
 
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_group::LeadershipProof;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::storage::Storage;
@@ -122,7 +123,7 @@ pub(crate) async fn count_at_leader(
     };
     let index = match index {
         Some(index) => index,
-        None => replica.reads().read_index(true).await.map_err(|_| not_leader())?,
+        None => replica.reads().read_index(LeadershipProof::Lease).await.map_err(|_| not_leader())?,
     };
     // A majority has the committed entry, but openraft's metrics may not show that yet.
     let in_majority = replica.status().voters().len() / 2;

@@ -18,6 +18,7 @@ use quorate_primitives::{GroupId, NodeId, mutant, task};
 use raft_store::types::TypeConfig;
 use tokio::time::Instant;
 
+use crate::LeadershipProof;
 use crate::election::Election;
 use crate::leadership::Leadership;
 use crate::limits::{
@@ -255,7 +256,7 @@ impl Members {
     /// [`ChangeError::NotLeader`] if this node does not lead the group, and [`ChangeError::Unknown`] if no
     /// quorum confirms it or Raft has stopped.
     pub async fn excludes(&self, node: NodeId) -> Result<bool, ChangeError> {
-        self.reads.read_index(false).await.map_err(|error| match error {
+        self.reads.read_index(LeadershipProof::Quorum).await.map_err(|error| match error {
             ReadIndexError::NotLeader(hint) => ChangeError::NotLeader(hint),
             other => ChangeError::Unknown(other.to_string()),
         })?;

@@ -21,7 +21,7 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{NodeSpec, NodeState, NodeView, Operation, OperationKind, OperationState};
-use quorate_group::{ChangeError, Group};
+use quorate_group::{ChangeError, Group, LeadershipProof};
 use quorate_node::Node;
 use quorate_node::catalog::store::{MetadataChange, MetadataStore, unknown_group};
 use quorate_node::deadline::millis_until;
@@ -203,7 +203,7 @@ impl Membership {
         let confirmed = async {
             loop {
                 tokio::time::sleep(OPERATION_POLL).await;
-                if replica.reads().read_index(false).await.is_ok() {
+                if replica.reads().read_index(LeadershipProof::Quorum).await.is_ok() {
                     return;
                 }
             }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::async_ack::BacklogTicket;
-use crate::{Group, ReadIndexError};
+use crate::{Group, LeadershipProof, ReadIndexError};
 
 /// The gate that the batcher passes before it proposes an entry.
 #[derive(Default)]
@@ -103,7 +103,8 @@ impl Group {
     pub async fn pause_log(&self, id: u64, duration: Duration) -> Result<u64, ReadIndexError> {
         let barrier = self.batcher.async_writes.pause().await;
         self.batcher.gate.close(id, Instant::now() + duration, barrier).await;
-        let index = self.reads.read_index(true).await.inspect_err(|_| self.resume_log(id))?;
+        let index =
+            self.reads.read_index(LeadershipProof::Lease).await.inspect_err(|_| self.resume_log(id))?;
         if self.leadership.progress.reached(index).await {
             Ok(index)
         } else {
@@ -125,7 +126,7 @@ impl Group {
     pub async fn view_if_still_at(&self, index: u64) -> Option<TtlMap> {
         let has_applied = self.leadership.progress.index() >= Some(index);
         let view = self.map().read().frozen_view();
-        let committed = self.reads.read_index(false).await.ok()?;
+        let committed = self.reads.read_index(LeadershipProof::Quorum).await.ok()?;
         (has_applied && committed == index).then_some(view)
     }
 }

@@ -142,16 +142,16 @@ impl Reads {
     }
 
     /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader
-    /// only. With `lease`, a valid leader lease replaces the round.
+    /// only. With [`LeadershipProof::Lease`], a valid leader lease replaces the round.
     ///
     /// # Errors
     ///
     /// [`ReadIndexError::NotLeader`] if this replica does not lead the group, and
     /// [`ReadIndexError::NoQuorum`] if no quorum confirms it.
-    pub async fn read_index(&self, lease: bool) -> Result<u64, ReadIndexError> {
+    pub async fn read_index(&self, proof: LeadershipProof) -> Result<u64, ReadIndexError> {
         let transport = self.leadership.transport.clone();
         let queries = VoteQueries::new(transport, self.leadership.lease(), vec![self.status.id]);
-        self.read_index_by(lease, &queries).await
+        self.read_index_by(proof == LeadershipProof::Lease, &queries).await
     }
 
     async fn read_index_by(&self, lease: bool, queries: &VoteQueries) -> ReadIndexResult {

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::harness::*;
 use super::helpers::*;
+use crate::LeadershipProof;
 
 /// A key whose value only grows: no read may return less than what was acknowledged before it began.
 #[derive(Debug, Default)]
@@ -93,7 +94,7 @@ async fn partitioned_leader_serves_lease_reads_for_four_fifths_of_the_lease() {
     let register = Register::default();
     register.grow(&rig, &VOTERS).await;
     let group = rig.at(leader);
-    soon(group.reads().read_index(true)).await.unwrap();
+    soon(group.reads().read_index(LeadershipProof::Lease)).await.unwrap();
     // An acknowledgement from the instant of the first lease request counts only if no time has passed, so
     // wait first. Then get a fresh acknowledgement just before the partition.
     pass(rig.lease() / 10).await;
@@ -123,7 +124,7 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     register.grow(&rig, &VOTERS).await;
     rig.cut(leader, b);
     pass(rig.lease()).await;
-    soon(rig.at(leader).reads().read_index(true)).await.unwrap();
+    soon(rig.at(leader).reads().read_index(LeadershipProof::Lease)).await.unwrap();
     rig.cut(leader, a);
     rig.restart(a).await;
     let rig = Arc::new(rig);

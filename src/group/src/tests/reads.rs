@@ -192,7 +192,9 @@ async fn a_replica_is_caught_up_only_once_it_has_applied_the_index() {
     rig.write(&rig.others(&[behind]), set("key", "new")).await;
     let started_ms = boot_ms();
     let index =
-        soon(rig.at(rig.leader_of(&rig.others(&[behind])).await).reads().read_index(false)).await.unwrap();
+        soon(rig.at(rig.leader_of(&rig.others(&[behind])).await).reads().read_index(LeadershipProof::Quorum))
+            .await
+            .unwrap();
     let replica = rig.at(behind);
     let early = tokio::time::timeout(WHILE, replica.reads().caught_up(index, started_ms)).await;
     assert!(early.is_err(), "it cannot have received the write: {early:?}");

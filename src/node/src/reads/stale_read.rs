@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_group::{Group, GroupQuery, QueryResult};
+use quorate_group::{Group, GroupQuery, LeadershipProof, QueryResult};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::GROUPS_MAX;
 use quorate_primitives::{GroupId, task};
@@ -110,7 +110,7 @@ async fn refresh(shared: &SharedReads, replica: &Arc<Group>, within: Duration) {
     let started_ms = boot_ms();
     let refreshed = async {
         let index = if replica.leads() {
-            replica.reads().read_index(false).await.ok()?
+            replica.reads().read_index(LeadershipProof::Quorum).await.ok()?
         } else {
             let leader = replica.status().leader()?;
             shared.confirm(leader, replica.id(), false, &[], Instant::now() + within).await?.0.index
