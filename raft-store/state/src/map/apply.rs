@@ -3,18 +3,14 @@
 //! Everything here depends only on the replicated state and the batch, so the result is the same on every
 //! replica, whether or not it was restored from a snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
-use quorate_primitives::limits::{
-    BATCH_COMMANDS_MAX, CHEAP_WORK_BYTES_MAX, ENTRY_BUDGET_BYTES, EXPIRED_FIELDS_BEFORE_COMMANDS_MAX,
-    VALUE_BYTES_CEILING, WORK_BYTES_MAX,
-};
+use quorate_primitives::limits::{BATCH_COMMANDS_MAX, VALUE_BYTES_CEILING};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 
 use super::active_expiry::remove_expired;
+use super::entry_commands::AppliedCommands;
 use super::keyspace::KeyWrite;
 use super::leaf::FoundRecord;
 use super::lookup::PREFETCH_BATCH;
@@ -25,7 +21,6 @@ use crate::command::{
     Command, CommandBatch, Condition, Content, Expiry, Rejection, Replies, Reply, TaggedProposal, TxnId,
     Written,
 };
-use crate::reply_budget::ReplyBudget;
 
 /// The new state that a write gives a key.
 pub(crate) struct Change<'a> {
@@ -54,37 +49,6 @@ impl<'a> Change<'a> {
         let created = current.is_none();
         let created_ms = current.map_or(now_ms, |stamp| stamp.created_ms);
         Self { content, value, deadline, created, created_ms, modified_ms: now_ms, is_lock: false }
-    }
-}
-
-/// The commands of a log entry that their senders will retry. Later commands of the same sender must not
-/// overtake them.
-#[derive(Debug, Default)]
-struct Retried {
-    /// The end of the latest request with such a command, and the rejection. The rest of that request is
-    /// retried too.
-    request: Option<(usize, Rejection)>,
-    /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is
-    /// unknown, so they keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
-    keys: BTreeMap<Key, Rejection>,
-}
-
-impl Retried {
-    fn rejection_of(&self, position: usize, command: &Command) -> Option<Rejection> {
-        match &self.request {
-            Some((end, rejection)) if position < *end => command.key().map(|_| rejection.clone()),
-            _ if self.keys.is_empty() => None,
-            _ => command.keys().find_map(|key| self.keys.get(key)).cloned(),
-        }
-    }
-
-    fn record(&mut self, position: usize, command: &Command, reply: &Reply, proposals: &[TaggedProposal]) {
-        let Reply::Rejected(rejection @ (Rejection::Locked | Rejection::NotOwner)) = reply else { return };
-        let index = proposals.partition_point(|proposal| proposal.commands.end <= position);
-        match proposals.get(index).filter(|proposal| proposal.commands.contains(&position)) {
-            Some(proposal) => self.request = Some((proposal.request_end(position), rejection.clone())),
-            None => self.keys.extend(command.keys().map(|key| (key.clone(), rejection.clone()))),
-        }
     }
 }
 
@@ -125,89 +89,34 @@ impl TtlMap {
         entry: &CommandBatch,
         commands: &[Command],
         proposals: &[TaggedProposal],
-        mut observe: impl FnMut(Option<(usize, &Command)>),
+        observe: impl FnMut(Option<(usize, &Command)>),
     ) -> Vec<Reply> {
-        let refused = self.begin_entry(entry, proposals);
-        // Each command has a budget of its own, so that one client cannot make the command of another fail.
-        // To limit the sum, all key commands after the one that fills the entry's budget are retried in a
-        // later entry, in order. Once its work is used up, only the expensive ones are.
-        let mut charged_bytes = 0;
-        let mut work_bytes = 0;
-        let mut field_budget = EXPIRED_FIELDS_BEFORE_COMMANDS_MAX;
-        let mut retried = Retried::default();
-        let mut weight: usize = commands.iter().map(Command::weight).sum();
-        let replies = self.apply_each(commands, |map, position, command, at| {
-            if refused.contains(&position) {
-                return Reply::Rejected(Rejection::NotAdmitted);
-            }
-            let staged = if let Command::ApplyStaged(apply) = command { apply.take(map) } else { None };
-            weight += staged.as_ref().map_or(0, Command::weight);
-            let command = staged.as_ref().unwrap_or(command);
-            let is_over_budget = charged_bytes >= ENTRY_BUDGET_BYTES && command.key().is_some()
-                || work_bytes >= WORK_BYTES_MAX && command.work_bytes(map) > CHEAP_WORK_BYTES_MAX;
-            let reply = if let Some(rejection) = retried.rejection_of(position, command) {
-                Reply::Rejected(rejection)
-            } else if is_over_budget || !map.ready_keys(command, &mut field_budget) {
-                Reply::Rejected(Rejection::Locked)
-            } else {
-                observe(Some((position, command)));
-                map.budget = ReplyBudget::default();
-                let reply = command.apply(at, map);
-                charged_bytes += map.budget.used_bytes();
-                work_bytes += map.budget.work_bytes();
-                reply
-            };
-            map.keeps_due_fields = false;
-            retried.record(position, command, &reply, proposals);
-            reply
-        });
-        observe(None);
-        self.last_entry_bytes = charged_bytes + work_bytes;
-        let mut buffer = Vec::new();
-        for TaggedProposal { tag, commands, .. } in proposals {
-            if !refused.contains(&commands.start) {
-                self.sessions.store(tag.id, self.keyspace.time_ms(), &replies[commands.clone()], &mut buffer);
-            }
-        }
+        // The time comes from the entry, and not from a clock, so the same keys expire on every replica.
+        self.advance_time(entry);
+
+        let AppliedCommands { replies, weight } = self.apply_commands(commands, proposals, observe);
+
+        // Expired keys are already invisible. Removing them only frees their memory, so it can be spread over
+        // many entries.
         remove_expired(weight, &mut self.keyspace, &self.txns, &mut self.events);
         self.remove_expired_fields(weight);
+
         replies
     }
 
-    /// Readies the keys of a command of a log entry. Returns `false` if it must be retried, because they are
-    /// locked or have more due fields than `field_budget`.
-    fn ready_keys(&mut self, command: &Command, field_budget: &mut usize) -> bool {
-        if let Some(lock) = command.txn().and_then(|txn| txn.unlocks).filter(|id| self.txns.is_prepared(*id))
-        {
-            self.finish_txn(lock, false);
-            self.keeps_due_fields = true;
-        }
-        !self.view().is_blocked_by_lock(command) && self.expire_fields_within(command, field_budget)
+    /// Advances group time to that of a log entry. From then on, no command or read sees a key that has
+    /// expired by that time.
+    pub(super) fn advance_time(&mut self, entry: &CommandBatch) {
+        self.keyspace.advance(entry.time_ms(), entry.wall_ms());
+
+        let now_ms = self.keyspace.time_ms();
+        self.sessions.expire(now_ms);
+        self.txns.purge_aborts(now_ms);
     }
 
     /// Returns the work of the last log entry plus the stored data that it copied, in bytes.
     pub fn last_entry_bytes(&self) -> usize {
         self.last_entry_bytes
-    }
-
-    /// Advances group time to that of a log entry, and admits its proposals. Returns the positions of the
-    /// commands that must not be applied.
-    pub(super) fn begin_entry(
-        &mut self,
-        entry: &CommandBatch,
-        proposals: &[TaggedProposal],
-    ) -> BTreeSet<usize> {
-        self.keyspace.advance(entry.time_ms(), entry.wall_ms());
-        let now_ms = self.keyspace.time_ms();
-        self.sessions.expire(now_ms);
-        self.txns.purge_aborts(now_ms);
-        let mut refused = BTreeSet::new();
-        for proposal in proposals {
-            if !self.sessions.admit(proposal, now_ms) {
-                refused.extend(proposal.commands.clone());
-            }
-        }
-        refused
     }
 
     /// Applies the commands of a transaction in order, all on the current budget.
@@ -222,7 +131,7 @@ impl TtlMap {
     }
 
     /// Calls `apply` for each command, and prefetches the keys.
-    fn apply_each(
+    pub(super) fn apply_each(
         &mut self,
         commands: &[Command],
         mut apply: impl FnMut(&mut Self, usize, &Command, Option<KeyLocation<'_>>) -> Reply,

@@ -28,6 +28,7 @@ mod bulk_load;
 mod byte_range;
 mod checkpoint;
 mod deferred_read;
+mod entry_commands;
 mod eviction;
 mod expiry_index;
 mod field_expiry;

@@ -104,7 +104,9 @@ impl TtlMap {
     /// Adds a log entry's `Set` commands to a run of buffered writes, and updates the map's header as if they
     /// were already applied.
     fn add_to_run<'a>(&mut self, decoded: &'a ReplayEntry, run: &mut Vec<Write<'a>>) {
-        let refused = self.begin_entry(&decoded.entry, &decoded.proposals);
+        self.advance_time(&decoded.entry);
+        let refused = self.admit_proposals(&decoded.proposals);
+
         let now_ms = self.keyspace.time_ms();
         for (position, &(slot, hash)) in decoded.locations.iter().flatten().enumerate() {
             let Command::Set(set) = &decoded.commands[position] else { continue };
