@@ -8,11 +8,11 @@ use quorate_primitives::GroupId;
 use quorate_primitives::blocking::cores;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::SNAPSHOT_INSTALL_TRIES_MAX;
-use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
-use quorate_state::map::{FrozenMap, TtlMap};
+use quorate_snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
+use quorate_state::map::TtlMap;
 use quorate_state::snapshot;
-use quorate_state::snapshot::{ChunkWriter, SnapshotValidator};
 
+use super::snapshot_builder::write_snapshot;
 use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 
 /// The delay between two attempts to make a snapshot current on a full disk.
@@ -36,7 +36,7 @@ pub(super) async fn commit(
         let frozen = lost.then(|| map.read().freeze());
         let commit = move || {
             let own = match frozen {
-                Some(frozen) => write(group, &store, frozen, snapshot.metadata().clone())?,
+                Some(frozen) => write_snapshot(group, &store, frozen, snapshot.metadata().clone())?,
                 None => ensure_local(group, &store, snapshot)?,
             };
             commit_guard.run_if_open(group, || store.commit(&own))
@@ -74,25 +74,6 @@ fn ensure_local(
     } else {
         copy(group, store, &snapshot)
     }
-}
-
-/// Writes a snapshot of a frozen map, and fails if the snapshot would not load. Blocks on the disk.
-pub(super) fn write(
-    group: GroupId,
-    store: &SnapshotStore,
-    frozen: FrozenMap,
-    metadata: impl Into<SnapshotMetadata>,
-) -> Result<StoredSnapshot, SnapshotError> {
-    #[cfg(feature = "mutants")]
-    let frozen = frozen.mutated();
-    let mut writer = store.begin(group)?;
-    let mut validator = SnapshotValidator::new(&[]);
-    for chunk in ChunkWriter::new(frozen) {
-        validator.push(&chunk)?;
-        writer.put(&chunk)?;
-    }
-    validator.finish()?;
-    writer.finish(metadata)
 }
 
 /// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid.

@@ -8,10 +8,9 @@ use parking_lot::Mutex;
 use quorate_primitives::GroupId;
 use quorate_snapshots::{SnapshotError, SnapshotMetadata, SnapshotStore, StoredSnapshot};
 use quorate_state::map::FrozenMap;
-use quorate_state::snapshot::InvalidSnapshot;
+use quorate_state::snapshot::{ChunkWriter, InvalidSnapshot, SnapshotValidator};
 use tokio::sync::watch;
 
-use super::install::write;
 use super::{FrozenReader, GroupSnapshot, TypeConfig, blocking, to_group_snapshot};
 
 /// A builder with a view of the state at one log id, and the store for its snapshot.
@@ -100,12 +99,35 @@ fn build(
     reader: FrozenReader,
     meta: SnapshotMetadata,
 ) -> Result<StoredSnapshot, SnapshotError> {
-    let stored = write(group, store, frozen, meta)?;
+    let stored = write_snapshot(group, store, frozen, meta)?;
     drop(reader);
+
     if !commit_guard.run_if_open(group, || store.commit(&stored))? {
         tracing::debug!(snapshot = %stored.id(), "a newer snapshot was committed meanwhile");
     }
     Ok(stored)
+}
+
+/// Writes a snapshot of a frozen map to the store, one chunk at a time. Fails if the snapshot would not load.
+/// The snapshot is not the group's current one until it is committed. Blocks on the disk.
+pub(super) fn write_snapshot(
+    group: GroupId,
+    store: &SnapshotStore,
+    frozen: FrozenMap,
+    metadata: impl Into<SnapshotMetadata>,
+) -> Result<StoredSnapshot, SnapshotError> {
+    #[cfg(feature = "mutants")]
+    let frozen = frozen.mutated();
+
+    let mut writer = store.begin(group)?;
+    let mut validator = SnapshotValidator::new(&[]);
+    for chunk in ChunkWriter::new(frozen) {
+        validator.push(&chunk)?;
+        writer.put(&chunk)?;
+    }
+
+    validator.finish()?;
+    writer.finish(metadata)
 }
 
 /// Permits snapshot commits until it is permanently closed. Clones share its state.
