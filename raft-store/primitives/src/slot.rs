@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use crc::{CRC_16_XMODEM, Crc, Table};
 use memchr::memchr;
 
 /// Number of slots of a cluster.
@@ -42,55 +43,11 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     (len > 0).then(|| &key[open..open + len])
 }
 
-/// The number of bytes processed in one step. Each of them has its own table, so their look-ups need not wait
-/// for each other (Kounavis and Berry, "A systematic approach to building high performance, software-based,
-/// CRC generators", 2005).
-const STEP: usize = 8;
-
-/// The CRC of each byte when zero bytes follow it. There is one table for each number of zeros.
-static TABLES: [[u16; 256]; STEP] = tables();
-
-const fn tables() -> [[u16; 256]; STEP] {
-    let mut tables = [table(); STEP];
-    let mut zeros = 1;
-    while zeros < STEP {
-        let mut byte = 0;
-        while byte < 256 {
-            let crc = tables[zeros - 1][byte];
-            tables[zeros][byte] = (crc << 8) ^ tables[0][(crc >> 8) as usize];
-            byte += 1;
-        }
-        zeros += 1;
-    }
-    tables
-}
-
-const fn table() -> [u16; 256] {
-    let mut table = [0u16; 256];
-    let mut byte = 0;
-    while byte < 256 {
-        let mut crc = (byte as u16) << 8;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
-            bit += 1;
-        }
-        table[byte] = crc;
-        byte += 1;
-    }
-    table
-}
-
 fn crc16(bytes: &[u8]) -> u16 {
-    let (steps, rest) = bytes.as_chunks::<STEP>();
-    let crc = steps.iter().fold(0, |crc: u16, step| {
-        let [upper, lower] = crc.to_be_bytes();
-        let mut step = *step;
-        step[0] ^= upper;
-        step[1] ^= lower;
-        step.iter().zip(TABLES.iter().rev()).fold(0, |crc, (&byte, table)| crc ^ table[usize::from(byte)])
-    });
-    rest.iter().fold(crc, |crc, &byte| (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
+    // With 16 tables, the crate processes 16 bytes in each step.
+    static CRC: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+
+    CRC.checksum(bytes)
 }
 
 #[cfg(test)]
