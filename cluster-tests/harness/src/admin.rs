@@ -145,7 +145,7 @@ pub async fn transfer_leader(node: SocketAddr, group: u64, to: u64) -> anyhow::R
     ensure_completed(call(node, Method::PUT, &path, json!({"node": to})).await?)
 }
 
-/// Takes a snapshot of a node's replica and returns the last log index it includes.
+/// Has a group's leader take a snapshot, and returns the last log index that it includes.
 ///
 /// # Errors
 /// The request fails, or the response has an error status.

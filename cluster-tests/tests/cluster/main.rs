@@ -4,6 +4,7 @@
 //! failure.
 
 mod addresses;
+mod basic;
 mod cli;
 mod commit_costs;
 mod crash;
