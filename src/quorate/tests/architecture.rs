@@ -261,3 +261,35 @@ fn disabled_test_targets_contain_no_tests() {
         assert!(has_doctests || !is_runnable, "{} has an example; enable its crate's doctests", source.path);
     }
 }
+
+#[test]
+fn reading_guide_names_only_functions_that_exist() {
+    let document = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
+    let guide = document.split("\n## ").nth(1).unwrap();
+    assert!(guide.starts_with("Reading guide"), "the reading guide must be the first section");
+
+    let walks: Vec<&str> = guide.split("\n### ").skip(1).collect();
+    assert_eq!(
+        walks.len(),
+        5,
+        "the guide follows a PUT, a GET, an expiry, a snapshot and a change of voters"
+    );
+
+    for walk in walks {
+        // The first two lines of a table are its header.
+        let steps: Vec<&str> = walk.lines().filter(|line| line.starts_with('|')).skip(2).collect();
+        assert!(!steps.is_empty(), "this part of the guide has no steps: {walk}");
+
+        for step in steps {
+            let cells: Vec<&str> = step.split('|').map(str::trim).collect();
+            let path = cells[1].trim_matches('`');
+            let text = fs::read_to_string(Path::new(ROOT).join(path)).expect(path);
+            let source = Source { path: path.to_owned(), text };
+
+            for function in cells[2].split(", ") {
+                let function = function.trim_matches('`');
+                assert!(source.uses(&format!("fn {function}")), "{path} has no function {function}");
+            }
+        }
+    }
+}
