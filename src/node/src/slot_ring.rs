@@ -1,7 +1,12 @@
-//! The slot ring: computes which group should own which slots. Pure.
+//! The consistent hash ring, which maps keys to Raft groups. This module only computes, and does no I/O.
 //!
-//! A key's slot is its hash. The slots form a ring that is divided into arcs, each owned by one group. The
-//! slot table in the cluster metadata records the current owners.
+//! A key's slot is its hash, which never changes. The slots form a ring that is divided into arcs, each owned
+//! by one group. The slot table in the cluster metadata records the current owners.
+//!
+//! The ring is a consistent hash (Karger et al., "Consistent Hashing and Random Trees", 1997). When a group
+//! is added to `n` others, it takes an equal number of slots from each of them. Only the keys in those slots
+//! move, which are about `1 / (n + 1)` of all keys, and none moves from one old group to another. When a
+//! group is removed, only its own keys move.
 //!
 //! Arcs are computed directly instead of by hashing virtual nodes, which would give some groups up to 1.7
 //! times their share, in hundreds of pieces. Guarantees, all tested:

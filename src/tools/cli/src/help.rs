@@ -125,7 +125,10 @@ mod tests {
     #[test]
     fn overview_lists_every_command_and_the_connection_flags() {
         let text = text_of("quorate -h");
-        assert!(text.lines().next().unwrap().contains("Redis") && text.contains("--ca-file"), "{text}");
+        assert!(
+            text.lines().next().unwrap().contains("Raft-replicated") && text.contains("--ca-file"),
+            "{text}"
+        );
         for command in Cli::command().get_subcommands() {
             assert!(text.contains(&format!("\n  {} ", command.get_name())), "{}", command.get_name());
         }

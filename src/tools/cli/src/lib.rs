@@ -63,7 +63,7 @@ use quorate_config::load::client_variable_warning;
 
 use crate::config::ConfigCommand;
 
-/// A Redis-compatible cache: sharded, replicated with Raft, and strongly consistent
+/// A Raft-replicated, strongly consistent, sharded cache, with an HTTP API and the Redis protocol
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = version_and_docs::LONG_VERSION, max_term_width = 110)]
 struct Cli {
