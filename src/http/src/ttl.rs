@@ -12,8 +12,7 @@
 use axum::http::{HeaderMap, header};
 use quorate_api::error::Result;
 use quorate_config::units::{ParseErrorKind, strict_duration};
-use quorate_node::errors::invalid_value;
-use quorate_primitives::limits::TTL_MS_MAX;
+use quorate_node::errors::checked_ttl_ms;
 use quorate_state::command::Expiry;
 use serde_json::value::RawValue;
 
@@ -24,7 +23,7 @@ pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {
     match ttl_ms.map(RawValue::get) {
         None => Ok(Expiry::Default),
         Some("null") => Ok(Expiry::Never),
-        Some(number) => checked(number.parse().ok()).map(Expiry::JitteredMs),
+        Some(number) => checked_ttl_ms(number.parse().ok()).map(Expiry::JitteredMs),
     }
 }
 
@@ -32,7 +31,7 @@ pub(crate) fn from_json(ttl_ms: Option<&RawValue>) -> Result<Expiry> {
 pub(crate) fn required(ttl_ms: Option<&RawValue>) -> Result<u64> {
     match ttl_ms {
         None => Err(bad_request("ttl_ms is required")),
-        Some(number) => checked(number.get().parse().ok()),
+        Some(number) => checked_ttl_ms(number.get().parse().ok()),
     }
 }
 
@@ -42,7 +41,7 @@ pub(crate) fn from_query(text: &str) -> Result<Expiry> {
         Err(error) if error.kind == ParseErrorKind::OutOfRange => None,
         Err(error) => return Err(bad_request(format!("ttl: {error}"))),
     };
-    checked(ms).map(Expiry::JitteredMs)
+    checked_ttl_ms(ms).map(Expiry::JitteredMs)
 }
 
 /// Parses `max-age`. An invalid one is an error: ignoring it would store the entry with no expiry.
@@ -53,7 +52,7 @@ pub(crate) fn from_cache_control(headers: &HeaderMap) -> Result<Option<Expiry>> 
             if name.trim().eq_ignore_ascii_case("max-age") {
                 // Whitespace around `=` is not allowed.
                 let ms = age_ms(age).filter(|_| name == name.trim());
-                return checked(ms).map(Expiry::JitteredMs).map(Some);
+                return checked_ttl_ms(ms).map(Expiry::JitteredMs).map(Some);
             }
         }
     }
@@ -67,18 +66,12 @@ fn age_ms(age: &str) -> Option<u64> {
     bare.parse::<u64>().ok().filter(|_| digits)?.checked_mul(1000)
 }
 
-fn checked(ms: Option<u64>) -> Result<u64> {
-    ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| {
-        let detail = format!("the TTL must be an integer between 1 and {TTL_MS_MAX} milliseconds");
-        invalid_value(detail)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderValue;
 
     use quorate_api::error::ErrorKind;
+    use quorate_primitives::limits::TTL_MS_MAX;
 
     use super::*;
 

@@ -24,7 +24,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::types::{ContentTypeError, content_of};
-use quorate_node::errors::invalid_value;
+use quorate_node::errors::{check_value_size, invalid_value};
 use quorate_state::command::Content;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -78,12 +78,7 @@ impl HttpValue {
     }
 
     pub(crate) fn check_size(self, bytes_max: usize) -> Result<Self> {
-        if self.bytes.len() <= bytes_max {
-            return Ok(self);
-        }
-        let detail =
-            format!("value too large: {} bytes, the limit is {bytes_max} (--value-max)", self.bytes.len());
-        Err(Error::not_applied(ErrorKind::TooLarge, detail))
+        check_value_size(self.bytes.len(), bytes_max).map(|()| self)
     }
 }
 

@@ -1,8 +1,11 @@
 //! Errors that several modules create, and changes to the outcome of an error.
 
-use quorate_api::error::{Error, ErrorKind};
+use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::types::Operation;
 use quorate_primitives::GroupId;
+use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_primitives::outcome::Outcome;
+use quorate_state::command::Rejection;
 
 /// Marks an error as not applied, because it occurred before anything was written.
 pub fn nothing_written(error: Error) -> Error {
@@ -26,6 +29,70 @@ pub(crate) fn no_key() -> Error {
 /// Returns the error for a well-formed request with a value that is not allowed.
 pub fn invalid_value(detail: impl Into<String>) -> Error {
     Error::not_applied(ErrorKind::InvalidValue, detail)
+}
+
+/// Checks a TTL in ms, which is `None` if the client's number is no `u64`.
+///
+/// # Errors
+/// `invalid-value` unless the TTL is from 1 to [`TTL_MS_MAX`].
+#[inline]
+pub fn checked_ttl_ms(ms: Option<u64>) -> Result<u64> {
+    ms.filter(|ms| (1..=TTL_MS_MAX).contains(ms)).ok_or_else(|| {
+        let detail = format!("the TTL must be an integer between 1 and {TTL_MS_MAX} milliseconds");
+        invalid_value(detail)
+    })
+}
+
+/// Checks the length of a value against `--value-max`.
+///
+/// # Errors
+/// `too-large` if the value is longer.
+#[inline]
+pub fn check_value_size(bytes: usize, bytes_max: usize) -> Result<()> {
+    if bytes <= bytes_max {
+        return Ok(());
+    }
+    let detail = format!("value too large: {bytes} bytes, the limit is {bytes_max} (--value-max)");
+    Err(Error::not_applied(ErrorKind::TooLarge, detail))
+}
+
+/// Returns the error for a command that the state machine of `group` has rejected.
+pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
+    let kind = match rejection {
+        Rejection::Missing => ErrorKind::Miss,
+        Rejection::VersionMismatch { .. } | Rejection::ConditionNotMet => ErrorKind::VersionMismatch,
+        Rejection::NotANumber | Rejection::NotAFloat => ErrorKind::NotANumber,
+        Rejection::Overflow
+        | Rejection::WrongContent
+        | Rejection::WrongType
+        | Rejection::IdempotencyKeyReused
+        | Rejection::InvalidArgument(_)
+        | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
+        Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
+        Rejection::TooMany | Rejection::NotAdmitted | Rejection::NamespaceMismatch { .. } => {
+            ErrorKind::QueueFull
+        }
+        Rejection::NotOwner => ErrorKind::Moving,
+        Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
+    };
+    let mut error = Error::not_applied(kind, rejection.to_string()).group(group);
+    if let Rejection::VersionMismatch { current } = rejection {
+        error.current_version = *current;
+    }
+    error
+}
+
+/// Returns the error of a failed admin operation. Its earlier steps are not undone, so the outcome is
+/// unknown.
+pub fn operation_error(operation: &Operation) -> Error {
+    if let Some(error) = &operation.error {
+        return partly_applied(error.clone());
+    }
+
+    let detail = format!("admin operation {} failed: {}", operation.id, operation.detail);
+    let mut error = Error::unknown(ErrorKind::Conflict, detail);
+    error.group = operation.group;
+    error
 }
 
 pub(crate) fn contention_timeout() -> Error {

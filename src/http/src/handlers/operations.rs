@@ -3,10 +3,9 @@
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
-use quorate_api::error::Error;
 use quorate_api::error::ErrorKind::{Conflict, OperationRunning, WouldLoseQuorum};
 use quorate_api::types::{Operation, OperationState};
-use quorate_node::errors::partly_applied;
+use quorate_node::errors::{operation_error, partly_applied};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -72,7 +71,7 @@ pub(super) async fn operation_response(
     let status = match operation.state {
         OperationState::Done if wait.is_some() => StatusCode::OK,
         OperationState::Running | OperationState::Done => StatusCode::ACCEPTED,
-        OperationState::Failed => return Err(failed(&operation).into()),
+        OperationState::Failed => return Err(operation_error(&operation).into()),
     };
     let location = ascii(format!("/v1/operations/{}", operation.id));
     Ok((status, [(header::LOCATION, location)], json(&operation)?).into_response())
@@ -82,17 +81,6 @@ pub(super) async fn operation_response(
 /// steps are not undone, so the outcome of the whole operation is unknown.
 fn reported(operation: Operation) -> Operation {
     Operation { error: operation.error.map(partly_applied), ..operation }
-}
-
-/// Returns the error of a failed operation. As in [`reported`], its outcome is unknown.
-fn failed(operation: &Operation) -> Error {
-    if let Some(error) = &operation.error {
-        return partly_applied(error.clone());
-    }
-    let detail = format!("admin operation {} failed: {}", operation.id, operation.detail);
-    let mut error = Error::unknown(Conflict, detail);
-    error.group = operation.group;
-    error
 }
 
 async fn list(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
@@ -119,6 +107,7 @@ async fn cancel(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_api::error::Error;
 
     #[test]
     fn a_failed_operation_is_a_conflict_of_unknown_outcome() {
@@ -138,14 +127,14 @@ mod tests {
             started_ms: 0,
             updated_ms: 0,
         };
-        let error = failed(&operation);
+        let error = operation_error(&operation);
         assert_eq!((error.kind, error.group), (Conflict, Some(5)));
         assert!(error.detail.contains("node 4 is unreachable"));
 
         let last_step = Error::not_applied(Conflict, "cancelled; 100 slots moved");
         let overall = Error::unknown(last_step.kind, &last_step.detail);
         let operation = Operation { error: Some(last_step), ..operation };
-        assert_eq!(failed(&operation), overall);
+        assert_eq!(operation_error(&operation), overall);
         assert_eq!(reported(operation).error, Some(overall));
     }
 }

@@ -7,12 +7,13 @@ pub(crate) use entry::{EntryDetails, EntryRow};
 pub use entry::{entry_json, write_exported};
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
+use quorate_node::errors::rejection_error;
 use quorate_node::{FillLease, ReadOk, WriteOk};
 use quorate_primitives::GroupId;
 use quorate_primitives::integer::parse_integer;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::HEAVY_READ_BYTES;
-use quorate_state::command::{Command, Rejection, Reply, Written};
+use quorate_state::command::{Command, Reply, Written};
 use quorate_state::map::Entry;
 use serde::Serialize;
 
@@ -202,31 +203,6 @@ fn from_written<'a>(
         len,
     });
     KeyResponse { status, body }
-}
-
-pub(crate) fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
-    let kind = match rejection {
-        Rejection::Missing => ErrorKind::Miss,
-        Rejection::VersionMismatch { .. } | Rejection::ConditionNotMet => ErrorKind::VersionMismatch,
-        Rejection::NotANumber | Rejection::NotAFloat => ErrorKind::NotANumber,
-        Rejection::Overflow
-        | Rejection::WrongContent
-        | Rejection::WrongType
-        | Rejection::IdempotencyKeyReused
-        | Rejection::InvalidArgument(_)
-        | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
-        Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
-        Rejection::TooMany | Rejection::NotAdmitted | Rejection::NamespaceMismatch { .. } => {
-            ErrorKind::QueueFull
-        }
-        Rejection::NotOwner => ErrorKind::Moving,
-        Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
-    };
-    let mut error = Error::not_applied(kind, rejection.to_string()).group(group);
-    if let Rejection::VersionMismatch { current } = rejection {
-        error.current_version = *current;
-    }
-    error
 }
 
 fn miss(group: GroupId) -> Error {

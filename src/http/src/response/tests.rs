@@ -1,7 +1,7 @@
 //! Tests of response bodies and headers.
 
 use bytes::Bytes;
-use quorate_state::command::{Append, Condition, Content, Delete, Incr};
+use quorate_state::command::{Append, Condition, Content, Delete, Incr, Rejection};
 use quorate_state::map::Revision;
 use serde_json::{Value, json};
 
