@@ -440,6 +440,13 @@ impl SharedLog {
         self.memory().unwritten.clone().map_or(Ok(()), |reason| Err(WalError::Full(reason)))
     }
 
+    /// Returns a function that reports whether any handle to this log is left. Closing the log releases its
+    /// lock, but its segments stay open for reading until the last handle is dropped.
+    pub fn handle_check(&self) -> Box<dyn Fn() -> bool + Send + Sync> {
+        let inner = Arc::downgrade(&self.inner);
+        Box::new(move || inner.strong_count() > 0)
+    }
+
     fn memory(&self) -> parking_lot::MutexGuard<'_, WalState> {
         self.inner.shared.memory.lock()
     }

@@ -13,6 +13,7 @@ use quorate_node::metadata::{ClusterMetadata, SLOT_MIGRATION_KINDS, new_operatio
 use quorate_node::storage::Storage;
 use quorate_primitives::{GroupId, NodeId, task};
 use quorate_runtime::clock::wall_ms;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::limits::{OPERATION_ABANDONED, OPERATION_HEARTBEAT, OPERATION_POLL, OPERATOR_SILENT_MAX};
@@ -28,11 +29,14 @@ pub struct Operations {
     run_id: String,
     /// The last heartbeat of each running admin operation, and when this node saw it.
     seen: Mutex<BTreeMap<String, (u64, Instant)>>,
+    /// The tasks of the operations that this node executes.
+    tasks: Mutex<Vec<AbortHandle>>,
 }
 
 impl Operations {
     pub(crate) fn new(storage: Arc<Storage>, metadata: Arc<MetadataStore>) -> Self {
-        Self { storage, metadata, run_id: random_id()[..RUN_ID_CHARS].to_owned(), seen: Mutex::default() }
+        let run_id = random_id()[..RUN_ID_CHARS].to_owned();
+        Self { storage, metadata, run_id, seen: Mutex::default(), tasks: Mutex::default() }
     }
 
     /// Returns the current state of an operation.
@@ -68,10 +72,21 @@ impl Operations {
     ) {
         let operations = self.clone();
         let operation = operation.clone();
-        task::spawn(async move {
+        let task = task::spawn(async move {
             let result = operations.with_heartbeat(&operation, work).await;
             operations.finish(operation, result).await;
         });
+
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(task.abort_handle());
+    }
+
+    /// Aborts the operations that this node executes. They are marked as abandoned later, as after a crash.
+    pub(crate) fn abort_all(&self) {
+        for task in std::mem::take(&mut *self.tasks.lock()) {
+            task.abort();
+        }
     }
 
     pub(crate) async fn record(&self, operation: Operation) -> Result<()> {

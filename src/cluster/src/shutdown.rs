@@ -2,7 +2,9 @@
 //! log.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use quorate_node::limits::LEADERSHIP_TRANSFER_TIMEOUT;
 use quorate_node::storage::Storage;
@@ -69,6 +71,17 @@ impl ClusterNode {
         self.sentinel().resign(deadline).await;
         transfer_leaderships(storage, &self.control.admin, deadline).await;
         true
+    }
+
+    /// Ends the node's requests and admin operations, and breaks its reference cycles, so that its files
+    /// close. A process that outlives the node calls this last, even if it has not shut it down.
+    pub fn release(&self) {
+        self.storage().is_released.store(true, Ordering::Release);
+        self.control.operations.abort_all();
+        self.detach_adapters();
+
+        // The transport drops its reference to the node before it waits for its tasks.
+        self.storage().transport.shutdown().now_or_never();
     }
 }
 

@@ -90,7 +90,8 @@ impl Router {
     /// a group that [is down](Self::is_down).
     ///
     /// # Errors
-    /// Those of an attempt. Otherwise `no-leader`, or `moving` if the group was removed; neither is applied.
+    /// Those of an attempt. Otherwise `no-leader`, `moving` if the group was removed, or `not-ready` if the
+    /// node has stopped. None of these is applied.
     pub async fn until_done<T, F: Future<Output = Attempt<T>> + Send>(
         &self,
         group: GroupId,
@@ -129,6 +130,11 @@ impl Router {
             }
             if Instant::now() + ROUTE_PAUSE >= deadline {
                 return Err(no_leader(group, &last_seen));
+            }
+            if self.storage.is_released.load(Ordering::Acquire) {
+                // Further attempts would keep the data directory locked until the deadline.
+                tokio::time::sleep(ROUTE_PAUSE).await;
+                return Err(Error::not_applied(ErrorKind::NotReady, "the node has stopped").group(group));
             }
             if is_down && tried >= OUTAGE_ATTEMPTS {
                 // A caller that repeats its request at once must not spin.

@@ -124,6 +124,8 @@ pub struct Storage {
     /// The nodes that this node waits for while it has no cluster, as of its last round of probes.
     pub bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
+    /// Whether the node has stopped in a process that continues. Its remaining requests then end early.
+    pub is_released: AtomicBool,
     stop_request: watch::Sender<Option<StopRequest>>,
 }
 
@@ -164,6 +166,7 @@ impl Storage {
             failure: watch::Sender::new(None),
             bootstrap_wait: Mutex::default(),
             draining: AtomicBool::new(false),
+            is_released: AtomicBool::new(false),
             stop_request: watch::Sender::new(None),
         }
     }

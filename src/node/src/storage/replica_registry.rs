@@ -1,8 +1,8 @@
 //! The registry of this node's replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use futures_util::StreamExt as _;
@@ -233,18 +233,26 @@ impl Replicas {
             // in parallel.
             tokio::spawn(async move { Group::open(id, &deps, floor, started).await })
         };
+
+        // After a failure, no further group begins to open. Those that have begun are still registered,
+        // because otherwise nothing could stop their tasks.
+        let failure = OnceLock::new();
+        let ids = ids.into_iter().map_while(|id| failure.get().is_none().then_some(id));
         let mut groups = futures_util::stream::iter(ids).map(opening).buffer_unordered(at_once);
         let mut count = 0;
         while let Some(group) = groups.next().await {
-            match group? {
+            match group.unwrap_or_else(|panic| Err(panic.into())).map_err(anyhow::Error::downcast) {
                 Ok(group) => self.insert(group),
-                Err(error) => self.keep_closed(error.downcast()?),
+                Err(Ok(need)) => self.keep_closed(need),
+                Err(Err(error)) => drop(failure.set(error)),
             }
             count += 1;
             opened(count);
         }
+        drop(groups);
+
         self.deps.loads.clear();
-        Ok(())
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     /// Writes a group's initial membership if the replica contains only a vote, because the candidate failed
