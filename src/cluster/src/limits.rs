@@ -136,6 +136,8 @@ pub const MEMORY_RELEASE_BYTES_MAX: u64 = 64 << 20;
 
 /// How often a starting node checks whether it can serve the requests that it holds.
 pub const START_HOLD_POLL: Duration = Duration::from_millis(5);
+/// How long a node that cannot start waits for the replicas that it has already opened to close.
+pub const FAILED_START_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a starting node logs its progress.
 pub const START_REPORT_INTERVAL: Duration = Duration::from_secs(1);

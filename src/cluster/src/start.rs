@@ -14,21 +14,22 @@ use quorate_group::{
 use quorate_node::Node;
 use quorate_node::UserSettings;
 use quorate_node::features::watch::keyspace_events::publish_keyspace_events;
-use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, Storage, free_bytes};
+use quorate_node::storage::{DiskMonitor, Generation, IdentityFile, NodeIdentity, Storage, free_bytes};
 use quorate_primitives::{blocking, task};
 use quorate_runtime::client_memory::ClientMemory;
 use quorate_runtime::clock::boot_ns;
 use quorate_runtime::random;
-use quorate_runtime::task_supervision::count_panics;
 use quorate_snapshots::{SnapshotLimits, SnapshotStore};
 use quorate_transport::peer::{Net, Transport, TransportConfig};
 use quorate_transport::tls::Security;
 use quorate_wal::{SharedLog, WalOptions};
 use raft_store::{CopyGate, SnapshotPreloads};
 use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
 
 use crate::cluster_node::ClusterNode;
 use crate::control_plane::ControlPlane;
+use crate::limits::FAILED_START_CLOSE_TIMEOUT;
 use crate::membership::own_address::{announced, check_certificate, describe_process};
 use crate::membership::{copy_check, duplicated_nodes};
 use crate::peer_server::PeerHandler;
@@ -60,7 +61,6 @@ impl ClusterNode {
         client_memory: Arc<ClientMemory>,
         progress: Arc<StartProgress>,
     ) -> anyhow::Result<Self> {
-        count_panics();
         let generation = Generation::check(&config.data_dir)?;
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         anyhow::ensure!(
@@ -184,19 +184,38 @@ impl ClusterNode {
         let stored_identity = identity.identity.clone();
         let storage = Storage::new(Arc::new(config), deps, identity, disk, generation);
         let control = ControlPlane::new(Node::new(storage, security, user_settings, client_memory), me);
+
+        if let Err(error) = control.recover(stored_identity, progress).await {
+            // The tasks of an open replica would keep the stores locked for as long as the process runs.
+            let _ = timeout(FAILED_START_CLOSE_TIMEOUT, control.storage.replicas.close_all()).await;
+            return Err(error);
+        }
+
+        // The callback makes the node refer to itself, so it is registered only once the start cannot fail.
         let status = control.status.clone();
         control.node.register_metrics(move || status.metrics());
-        control.bootstrap.clone().recover(stored_identity, progress).await?;
-        if control.storage.own_config.accepts_peers {
-            transport.start_liveness().await.context("starting the liveness thread")?;
-            transport.serve(Arc::new(PeerHandler(Arc::downgrade(&control))));
-        }
         control.run();
         Ok(Self { control })
     }
 }
 
 impl ControlPlane {
+    /// Opens the stored groups, and then serves the peers.
+    async fn recover(
+        self: &Arc<Self>,
+        identity: NodeIdentity,
+        progress: &StartProgress,
+    ) -> anyhow::Result<()> {
+        self.bootstrap.clone().recover(identity, progress).await?;
+
+        if self.storage.own_config.accepts_peers {
+            let transport = &self.storage.transport;
+            transport.start_liveness().await.context("starting the liveness thread")?;
+            transport.serve(Arc::new(PeerHandler(Arc::downgrade(self))));
+        }
+        Ok(())
+    }
+
     fn run(&self) {
         let storage = &self.storage;
         let failing = storage.clone();

@@ -9,10 +9,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::task_supervision::count_panics;
 use quorate_snapshots::fault_injection::FaultySnapshots;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -33,6 +33,9 @@ pub async fn form<N, F: Future<Output = anyhow::Result<N>>>(
     count: usize,
     start: impl Fn(Config) -> F,
 ) -> Vec<N> {
+    // The panic hook belongs to the process, so a test installs it as the binary does.
+    count_panics();
+
     let mut failures = Vec::new();
     while failures.len() < ATTEMPTS {
         let peers = free_addresses(count).await;
@@ -69,9 +72,7 @@ pub fn config(id: NodeId) -> Config {
 /// Breaks the reference cycles of a node that is not shut down, so that its files close when its runtime
 /// ends. One process runs hundreds of nodes, and a user's shell allows it 1,024 open files.
 pub fn release(node: &ClusterNode) {
-    node.detach_adapters();
-    // The transport drops its reference to the node before it waits for its tasks.
-    node.storage().transport.shutdown().now_or_never();
+    node.release();
 }
 
 /// Nodes without listeners for clients, by default three.

@@ -12,13 +12,10 @@ use quorate_cli_io::api_client::unusable_tls_files;
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output::{Format, Output, warn};
 use quorate_cli_io::text_format::Table;
-use quorate_commands::command_info;
-use quorate_commands::planners::unsupported::is_newer_command;
 use quorate_config::load::{HIDDEN, Origin, RawSetting, load_with_origins, variable_warning};
-use quorate_config::node_defaults;
 use quorate_config::settings::{SETTINGS, Setting, Settings};
 use quorate_config::units::{duration, format_size};
-use quorate_config::validation::problems;
+use quorate_embed::server;
 use quorate_transport::tls::Security;
 use serde_json::json;
 
@@ -79,36 +76,17 @@ impl Sources {
     /// Fails with exit code 2 if a node could not run with these settings.
     pub(crate) fn settings(&self, redis: &Translation) -> Result<(Settings, Vec<RawSetting>), Failure> {
         let (mut settings, given) = self.read(redis)?;
-        let is_given = |name: &str| given.iter().any(|raw| raw.name == name && raw.origin != Origin::Default);
-        let stored =
-            if is_given("id") { Ok(None) } else { quorate_node::stored_node(&settings.node.data_dir) };
-        let stored = stored.map_err(|error| invalid_config(format!("{error:#}")))?;
-        node_defaults::apply(&mut settings.node, is_given, stored).map_err(invalid_config)?;
-        let mut found = problems(&settings.node);
-        if settings.otlp_endpoint.is_some() && !cfg!(feature = "otlp") {
-            found.push(
-                "--otlp-endpoint needs a binary with OpenTelemetry: cargo build --features otlp".to_owned(),
-            );
-        }
-        for name in settings.node.disabled_commands.iter().filter(|name| !is_command(name)) {
-            found.push(format!(
-                "`{name}` cannot be disabled, because it is not the name of a command; correct it"
-            ));
-        }
-        match found.as_slice() {
-            [] => Ok((settings, given)),
-            found => Err(invalid_config(found.join("; "))),
-        }
+
+        let otlp_problem = (settings.otlp_endpoint.is_some() && !cfg!(feature = "otlp"))
+            .then_some("--otlp-endpoint needs a binary with OpenTelemetry: cargo build --features otlp");
+        server::complete_settings(&mut settings.node, &given, otlp_problem).map_err(invalid_config)?;
+        Ok((settings, given))
     }
 
     /// With `--auto-id`, prepares the data directory of a removed node for a new one. Returns where its
     /// files are now.
     pub(crate) fn set_aside_removed_node(&self, redis: &Translation) -> Result<Option<PathBuf>, Failure> {
-        let config = self.settings(redis)?.0.node;
-        if !config.auto_id {
-            return Ok(None);
-        }
-        quorate_node::set_aside_removed_node(&config.data_dir)
+        server::set_aside_removed_node(&self.settings(redis)?.0.node)
             .map_err(|error| Failure::error("The node cannot start", format!("{error:#}")))
     }
 
@@ -125,10 +103,6 @@ impl Sources {
         }
         Ok((settings, all))
     }
-}
-
-fn is_command(name: &str) -> bool {
-    !name.contains('|') && (command_info::by_name(name).is_some() || is_newer_command(name))
 }
 
 /// Returns a warning for each environment variable that looks like a misspelt setting.

@@ -6,18 +6,8 @@ use std::time::Duration;
 pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an OTLP collector's response that is read, in bytes.
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long a starting node holds the requests that it cannot serve yet, counted from the start of the
-/// process.
-pub const STARTUP_HOLD_MAX: Duration = Duration::from_secs(5);
-/// How long a stopping node may take to transfer its roles to other nodes while it still serves clients.
-pub const ROLE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The part of the shutdown timeout that is reserved for the node itself, after clients are drained: it
-/// transfers its leaderships, stops its groups and closes its log. At most half of the timeout.
-pub const NODE_STOP_RESERVE: Duration = Duration::from_secs(4);
 /// How long a process that ends still waits for blocked work, for example on a disk that hangs.
 pub const BLOCKED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often the files of certificates and keys are checked for changes.
-pub const TLS_FILES_INTERVAL: Duration = Duration::from_secs(5);
 /// The largest collection that an export or a mirror to Redis writes as one `RESTORE` command, in bytes.
 pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
 /// The bytes of elements after which the next command for a larger collection begins.
@@ -41,8 +31,6 @@ pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
 /// How often `serve` checks whether its node has become ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often `serve` repeats which peers its node is waiting for.
-pub const PEER_WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// The file descriptors that clients cannot use, because storage and peers need them. It is at most half of
 /// all.
 pub const RESERVED_DESCRIPTORS: usize = 1024;

@@ -1,41 +1,37 @@
 //! `quorate serve`: runs one node in this process, until a signal stops it.
+//!
+//! `quorate_embed::server` assembles and stops the node. This module adds what belongs to a process: signals,
+//! logging, the allocator, the limit of open files and the service manager.
+//!
+//! The first signal starts a graceful shutdown, and a second one exits immediately. After a shutdown, a
+//! hanging disk or span collector can delay the exit only briefly (`BLOCKED_WORK_TIMEOUT`, `OTLP_TIMEOUT`).
 
 mod log_writer;
 mod logging;
 #[cfg(feature = "otlp")]
 mod otlp;
-mod resp_listeners;
 mod service_manager;
-mod shutdown;
 mod startup_report;
 
-use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, anyhow};
-use futures_util::FutureExt as _;
+use futures_util::{StreamExt as _, stream};
 use quorate_backup_import::first_start::import_redis_files;
-use quorate_cli_io::error::{Failure, quote};
+use quorate_cli_io::error::{Exit, Failure, quote};
 use quorate_cli_io::signals::Signals;
-use quorate_cluster::Starting;
+use quorate_cluster::ClusterNode;
 use quorate_cluster::recovery::lost_wal::LostLog;
 use quorate_config::Config;
-use quorate_config::settings::LogFormat;
-use quorate_http::ServedRoutes;
-use quorate_transport::tls::{ClientListener, Security};
-use resp_listeners::RespListeners;
-use shutdown::{ClientListeners, ShutdownBudget};
-use tokio::net::TcpListener;
+use quorate_config::settings::{LogFormat, Settings};
+use quorate_embed::server::{self, Hooks, Listeners, Server, StopCause};
+use quorate_runtime::task_supervision::count_panics;
+use quorate_transport::tls::Security;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use crate::config::Sources;
-use crate::limits::{BLOCKED_WORK_TIMEOUT, STARTUP_HOLD_MAX, TLS_FILES_INTERVAL};
+use crate::limits::BLOCKED_WORK_TIMEOUT;
 use crate::{host, process_setup};
 
 #[derive(Debug, clap::Args)]
@@ -62,27 +58,27 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     let lowered = host::fit(&mut settings.node, &mut sources).map_err(crate::config::invalid_config)?;
     settings.node.sources = sources;
     let security = crate::config::security(&settings)?;
+
     process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
     quorate_alloc::clear_search_path();
+    count_panics();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;
+
     for warning in crate::config::environment_warnings().iter().chain(&redis.warnings).chain(&lowered) {
         warn!("{warning}");
     }
     if let Some(dir) = set_aside {
-        warn!(dir = %dir.display(), "joining as a new node; the files of the removed one can be deleted");
+        server::warn_set_aside(&dir);
     }
-    host::log_plan(&settings.node);
+    server::log_plan(&settings.node);
     for (reason, names) in &redis.unnecessary {
         info!(directives = names.join(" "), "unnecessary Redis directives: {reason}");
     }
+
     let data_dir = settings.node.data_dir.clone();
-    let budget = ShutdownBudget {
-        delay: Duration::from_millis(settings.shutdown_delay),
-        total: Duration::from_millis(settings.drain_timeout),
-    };
     let main_future = async {
-        let served = serve(settings.node, settings.log_format, security, budget).await;
+        let served = serve(settings, security).await;
         if let Some(exporter) = exporter {
             exporter.stop().await;
         }
@@ -93,6 +89,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
         .unwrap_or_else(|_| Err(anyhow!("the main thread panicked; this is a bug")));
     // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
+
     served.map_err(|error| {
         let failure = Failure::error("The node stopped", format!("{error:#}"));
         match error.chain().any(|cause| cause.is::<LostLog>()) {
@@ -104,110 +101,65 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     })
 }
 
-async fn serve(
-    mut config: Config,
-    log_format: LogFormat,
-    security: Security,
-    budget: ShutdownBudget,
-) -> anyhow::Result<()> {
+async fn serve(mut settings: Settings, security: Security) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
-    let _watch = CertificateWatcher::new(security.clone()).context("cannot install the SIGHUP handler")?;
-    let listener = config.serves_http.then(|| bind(config.http)).transpose()?;
-    let http = listener.as_ref().map_or(Ok(config.http), TcpListener::local_addr)?;
-    let resp = RespListeners::bind(&mut config)?;
-    process_setup::fit_connection_limits(&mut config);
-    startup_report::warn_unencrypted(&config);
-    let id = config.id;
+    let hooks = hooks()?;
+
+    let listeners = Listeners::bind(&mut settings.node)?;
+    process_setup::fit_connection_limits(&mut settings.node);
     // Log collectors merge stdout into the log, where they expect only JSON.
-    let banner = (log_format == LogFormat::Human).then(|| startup_report::banner(&config, http));
-    let starting = Starting::secured(security.clone()).holding_requests(STARTUP_HOLD_MAX);
-    let (stop, stopped) = oneshot::channel();
-    let stopped = async { stopped.await.unwrap_or_default() };
-    // Serve before opening the stores, which may take a while, so that clients can see the startup progress.
-    let listener = listener.map(|listener| ClientListener::new(listener, security.clients()));
-    let routes = Arc::new(ServedRoutes::new(starting.clone(), config.http_connections));
-    let serving = match listener {
-        Some(listener) => tokio::spawn(quorate_http::serve_with_grace_period(
-            listener,
-            routes.clone(),
-            stopped,
-            budget.clients(),
-        )),
-        None => tokio::spawn(stopped.map(Ok)),
-    };
-    let resp = resp.serve(&config, &security, &starting, budget.clients());
-    let shown_http = if config.serves_http { http.to_string() } else { "none".to_owned() };
-    info!(node = id, http = %shown_http, "starting");
-    let start = async {
-        import_redis_files(&config).await.map_err(|failure| match &failure.hint {
-            Some(hint) => anyhow!("{}; {hint}", failure.message()),
-            None => anyhow!(failure.message()),
-        })?;
-        // An import has freed as much memory as the node is about to allocate, but in the heap of another
-        // thread.
-        quorate_alloc::trim();
-        starting.start(config, http).await
-    };
+    let banner = (settings.log_format == LogFormat::Human)
+        .then(|| startup_report::banner(&settings.node, listeners.http()));
+
+    let mut server = Server::listen(listeners, &settings, security, hooks);
     let node = tokio::select! {
-        node = start => node?,
+        node = import_and_open(&server, settings.node) => node?,
         () = signals.next() => return Ok(()),
     };
-    resp.attach(&node);
-    routes.build();
-    info!(node = id, http = %shown_http, "serving");
-    let clients = ClientListeners { http: serving, stop_http: stop, resp };
     let report = tokio::spawn(startup_report::report_until_ready(node.clone(), banner));
     let notification = tokio::spawn(service_manager::notify_when_started(node.clone()));
-    let served = shutdown::serve_until_stopped(clients, &node, signals, budget).await;
+
+    let cause = tokio::select! {
+        () = signals.next() => {
+            info!(within_ms = settings.drain_timeout, "stopping; a second signal ends the process at once");
+            StopCause::Requested
+        }
+        cause = server.stop_cause(&node) => cause,
+    };
+    tokio::spawn(exit_on_second_signal(signals));
+    let stopped = server.shutdown(&node, cause).await;
+
     report.abort();
     notification.abort();
-    served
+    stopped
 }
 
-fn bind(http: SocketAddr) -> anyhow::Result<TcpListener> {
-    let port = http.port();
-    quorate_transport::listener::bind(http).with_context(|| {
-        format!("cannot listen on {http}; is the address local, and port {port} free? --http chooses another address")
-    })
+/// Returns what the binary adds to a node. From now on, SIGHUP reloads the certificates, and does not end the
+/// process.
+fn hooks() -> anyhow::Result<Hooks> {
+    let mut hangup = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
+    let hangups = stream::poll_fn(move |context| hangup.poll_recv(context));
+
+    Ok(Hooks { dump_writer: Some(crate::export::write_dump), reload_requests: Some(hangups.boxed()) })
 }
 
-/// Reloads changed certificate files, regularly and at SIGHUP, until it is dropped. Once it exists,
-/// SIGHUP does not end the process.
-struct CertificateWatcher(AbortHandle);
+async fn import_and_open(server: &Server, config: Config) -> anyhow::Result<ClusterNode> {
+    import_redis_files(&config).await.map_err(|failure| match &failure.hint {
+        Some(hint) => anyhow!("{}; {hint}", failure.message()),
+        None => anyhow!(failure.message()),
+    })?;
 
-impl CertificateWatcher {
-    /// Starts watching the certificate files. Without certificates, it only handles SIGHUP.
-    ///
-    /// # Errors
-    /// Fails if the signal cannot be handled.
-    fn new(security: Security) -> std::io::Result<Self> {
-        let mut hangup = signal(SignalKind::hangup())?;
-        let mut ticks = interval(TLS_FILES_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let watch = async move {
-            loop {
-                tokio::select! {
-                    _ = hangup.recv() => {}
-                    _ = ticks.tick() => {}
-                }
-                if security.is_enabled() {
-                    reload_certificates(security.clone()).await;
-                }
-            }
-        };
-        Ok(Self(tokio::spawn(watch).abort_handle()))
-    }
+    // An import has freed as much memory as the node is about to allocate, but in the heap of another thread.
+    quorate_alloc::trim();
+    server.open(config).await
 }
 
-impl Drop for CertificateWatcher {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn reload_certificates(security: Security) {
-    let reloaded = quorate_primitives::blocking::run(move || security.reload()).await;
-    if let Err(error) = reloaded {
-        warn!(%error, "cannot reload the TLS certificate files");
-    }
+/// Exits at the next signal, whatever is still running. Acknowledged writes are on disk.
+async fn exit_on_second_signal(mut signals: Signals) {
+    signals.next().await;
+    error!(
+        "a second signal: exiting immediately; in-flight requests are aborted and leaderships are not \
+         transferred"
+    );
+    std::process::exit(Exit::Error as i32);
 }

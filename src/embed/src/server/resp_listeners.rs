@@ -1,4 +1,4 @@
-//! Starts and stops the Redis listeners (standalone, cluster and Unix socket) for `serve`.
+//! Starts and stops the Redis listeners (standalone, cluster and Unix socket).
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use anyhow::Context;
 use quorate_cluster::{ClusterNode, Starting};
 use quorate_config::Config;
 use quorate_config::load::{Origin, RawSetting};
-use quorate_redis_server::{ListenerKind, Resp};
+use quorate_redis_server::{DumpWriter, ListenerKind, Resp};
 use quorate_transport::listener::{bind, bind_one_family, bind_unix};
 use quorate_transport::tls::{ClientListener, Security};
 use tokio::net::{TcpListener, UnixListener};
@@ -53,6 +53,7 @@ impl RespListeners {
         // As in Redis, where `bind ::` admits no IPv4 client.
         let is_one_family = !config.resp_others.is_empty() || config.sources.iter().any(is_from_redis);
         let bind_resp = if is_one_family { bind_one_family } else { bind };
+
         if let Some(first) = &mut config.resp {
             let listener = bind_resp(*first).with_context(|| cannot_listen(*first, "--resp"))?;
             *first = listener.local_addr()?;
@@ -68,11 +69,13 @@ impl RespListeners {
                 }
             }
         }
+
         if let Some(address) = &mut config.resp_cluster {
             let listener = bind(*address).with_context(|| cannot_listen(*address, "--resp-cluster"))?;
             *address = listener.local_addr()?;
             bound.push((ListenerKind::Cluster, listener));
         }
+
         let mut unix = None;
         if let Some(path) = &config.unixsocket {
             let listener = bind_unix(path, config.unixsocketperm).with_context(|| {
@@ -83,6 +86,7 @@ impl RespListeners {
             })?;
             unix = Some((listener, SocketFile(path.clone())));
         }
+
         Ok(Self { bound, unix })
     }
 
@@ -94,8 +98,13 @@ impl RespListeners {
         security: &Security,
         starting: &Starting,
         grace_period: Duration,
+        dump_writer: Option<DumpWriter>,
     ) -> RespServing {
-        let resp = Resp::new(config.clone(), starting.clone()).with_dump_writer(crate::export::write_dump);
+        let mut resp = Resp::new(config.clone(), starting.clone());
+        if let Some(writer) = dump_writer {
+            resp = resp.with_dump_writer(writer);
+        }
+
         let (stop, stopping) = watch::channel(false);
         let mut listeners = JoinSet::new();
         for (port_kind, listener) in self.bound {
@@ -106,6 +115,7 @@ impl RespListeners {
                 resp.serve_with_grace_period(listener, port_kind, stopped, grace_period).await
             });
         }
+
         if let Some((listener, file)) = self.unix {
             let resp = resp.clone();
             listeners.spawn(async move {
@@ -113,6 +123,7 @@ impl RespListeners {
                 resp.serve_unix(listener, stopped(stopping), grace_period).await
             });
         }
+
         if let Some(resp) = config.resp {
             info!(%resp, "serving the Redis protocol");
         }
