@@ -7,6 +7,7 @@ mod backup;
 mod client_library;
 mod copied_cluster;
 mod corrupt_data_dir;
+mod embedding;
 mod graceful_shutdown;
 mod http;
 mod import;

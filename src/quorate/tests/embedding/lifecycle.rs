@@ -1,0 +1,207 @@
+//! However an embedded node ends, it releases what it has used, and it leaves the process as it was.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use quorate_embed::{ErrorKind, Node, NodeError, Outcome, Ttl};
+use tokio::runtime::{self, Handle};
+
+use super::{ANY_PORT, builder, ready, with_listeners};
+use crate::support::{Client, Redis, eventually, own_loopback};
+
+/// The variable that marks the process in which the test for leaks runs alone.
+const ALONE: &str = "EMBEDDING_TEST_ALONE";
+/// In that process, applying a write to this key panics.
+const POISON_KEY: &str = "poison";
+
+#[tokio::test]
+async fn directory_and_port_are_free_however_a_node_ends() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let address = format!("{}:7170", own_loopback());
+    let settings = || builder(dir.path()).set("peer", &address);
+
+    let node = ready(settings()).await;
+    node.set("a", "1", Ttl::Never).await.unwrap();
+    let in_use = builder(dir.path()).start().await.unwrap_err();
+    assert!(matches!(in_use, NodeError::Start(_)), "{in_use}");
+
+    // The last handle is dropped, and then a start is cancelled.
+    drop(node);
+    ready(settings()).await.shutdown().await.unwrap();
+    assert!(settings().start().now_or_never().is_none());
+    ready(settings()).await.shutdown().await.unwrap();
+
+    // This start fails after the stores have been opened.
+    let failed = settings().set("acl-file", dir.path().join("absent").display()).start().await;
+    assert!(matches!(failed, Err(NodeError::Start(_))), "{failed:?}");
+    drop(TcpListener::bind(&address).unwrap());
+
+    let node = ready(settings().set("resp", ANY_PORT)).await;
+    assert_eq!(node.get("a").await.unwrap().unwrap().value, "1");
+    Redis::connect(node.resp_addr().unwrap()).await.send(b"SHUTDOWN\r\n").await;
+    assert_eq!(node.stopped().await, Ok(()));
+    assert_eq!(node.ready().await, Err(NodeError::ShutDown));
+    drop(TcpListener::bind(&address).unwrap());
+}
+
+#[test]
+fn directory_is_free_when_the_runtime_ends_before_the_node() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let new_runtime = || runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let orphan = new_runtime().block_on(ready(with_listeners(builder(dir.path()))));
+
+    new_runtime().block_on(async {
+        assert!(matches!(orphan.stopped().await, Err(NodeError::Failed(_))));
+        assert_eq!(orphan.get("a").await.unwrap_err().kind, ErrorKind::NotReady);
+        ready(builder(dir.path())).await.shutdown().await.unwrap();
+    });
+}
+
+#[tokio::test]
+async fn shutdown_finishes_the_writes_in_flight() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let node = ready(builder(dir.path())).await;
+
+    let writes = join_all((0..50).map(|number| node.set(number.to_string(), "", Ttl::Never)));
+    let (written, stopped) = tokio::join!(biased; writes, node.shutdown());
+
+    assert_eq!(stopped, Ok(()));
+    assert!(written.iter().all(Result::is_ok), "{written:?}");
+}
+
+#[tokio::test]
+#[ignore = "slow: forms a cluster, and waits for the grace period of a shutdown"]
+async fn shutdown_without_a_quorum_ends_a_write_with_an_unknown_outcome() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let settings = |id: u64| builder(&dir.path().join(id.to_string())).set("id", id).set("peer", ANY_PORT);
+    let one = ready(settings(1).set("rebalance", "no").set("drain-timeout", "6s")).await;
+    let two = ready(settings(2).set("seeds", one.peer_addr().unwrap())).await;
+    one.add_voter(1, 2).await.unwrap();
+    two.shutdown().await.unwrap();
+
+    // The write must not keep the directory locked until its own deadline, which is in a minute.
+    let both = async { tokio::join!(biased; one.set("a", "1", Ttl::Never), one.shutdown()) };
+    let (written, stopped) = tokio::time::timeout(Duration::from_secs(40), both).await.unwrap();
+
+    assert_eq!(written.unwrap_err().outcome, Some(Outcome::Unknown));
+    assert_eq!(stopped, Ok(()));
+    assert_eq!(files_open_in(dir.path()), 0);
+}
+
+#[tokio::test]
+async fn loss_of_the_data_directory_reaches_the_caller() {
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let node = ready(builder(&dir.path().join("data"))).await;
+
+    fs::rename(dir.path().join("data"), dir.path().join("gone")).unwrap();
+    let error = node.stopped().await.unwrap_err();
+
+    assert!(matches!(error, NodeError::Failed(_)), "{error}");
+    assert_eq!(node.shutdown().await, Err(error));
+    assert_eq!(node.delete("a").await.unwrap_err().outcome, Some(Outcome::NotApplied));
+}
+
+#[test]
+#[ignore = "slow: restarts a node with snapshots many times"]
+fn restarts_leak_nothing_and_leave_the_process_unchanged() {
+    if std::env::var_os(ALONE).is_some() {
+        let mut runtime = runtime::Builder::new_multi_thread();
+        runtime.worker_threads(2).thread_keep_alive(Duration::from_millis(10)).enable_all();
+        return runtime.build().unwrap().block_on(restart_often());
+    }
+
+    // The counts are those of a process, so the test needs its own. Its node must ignore the invalid setting.
+    let name = "embedding::lifecycle::restarts_leak_nothing_and_leave_the_process_unchanged";
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args([name, "--exact", "--include-ignored", "--nocapture"])
+        .envs([(ALONE, "1"), ("QUORATE_GROUPS", "invalid"), ("PATH", "/nonexistent")])
+        .envs([("RAYON_NUM_THREADS", "1"), ("SEEDED_PANIC_KEY", POISON_KEY)])
+        .output()
+        .unwrap();
+
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && text.contains("1 passed"), "{text}");
+}
+
+async fn restart_often() {
+    const VALUES_MIB: usize = 8;
+    let dir = quorate_test_dir::tempdir().unwrap();
+    let ([descriptors, threads, tasks], signals_before) = (usage(), status_line("SigCgt:"));
+    let mut stopped_handles = Vec::new();
+    let mut resident = Vec::new();
+
+    for round in 0..8 {
+        let node = ready(with_listeners(builder(dir.path()))).await;
+        if round == 0 {
+            for number in 0..4 * VALUES_MIB {
+                let noise = (0..32 << 10).flat_map(|_| quorate_runtime::random::bits64().to_le_bytes());
+                node.set(number.to_string(), noise.collect::<Vec<_>>(), Ttl::Never).await.unwrap();
+            }
+        }
+        let _clients = use_features(&node).await;
+
+        node.shutdown().await.unwrap();
+        assert_eq!(files_open_in(dir.path()), 0);
+        stopped_handles.push(node);
+        quorate_alloc::trim();
+        resident.push(quorate_alloc::resident_bytes().unwrap() >> 20);
+    }
+
+    fail_with_open_groups(dir.path()).await;
+
+    // The remaining thread is rayon's global pool, which sled starts once.
+    let is_released = async || (usage() == [descriptors, threads + 1, tasks]).then_some(());
+    eventually("the descriptors, threads and tasks are released", is_released).await;
+    assert!(resident[7] < resident[2] + 3 * VALUES_MIB as u64, "resident MiB: {resident:?}");
+
+    assert_eq!(status_line("SigCgt:"), signals_before);
+    assert_eq!(quorate_runtime::task_supervision::panics(), 0);
+}
+
+/// Makes a group panic while the node runs, and again when it replays its log beside groups that are intact.
+async fn fail_with_open_groups(dir: &Path) {
+    let node = ready(builder(dir).set("request-timeout", "1s")).await;
+    node.set(POISON_KEY, "", Ttl::Never).await.unwrap_err();
+    node.stopped().await.unwrap_err();
+    assert_eq!(files_open_in(dir), 0);
+
+    // The start itself fails if the log has recorded that the write was committed.
+    let restart = async { builder(dir).start().await?.stopped().await };
+    restart.await.unwrap_err();
+    assert_eq!(files_open_in(dir), 0);
+}
+
+/// Uses the features that have threads, tasks or files of their own. Returns clients that stay connected.
+async fn use_features(node: &Node) -> [Redis; 2] {
+    Client::new(node.http_addr().unwrap()).post("/v1/cluster/groups/1/snapshot", "").await.json(200);
+
+    let mut tracking = Redis::connect(node.resp_addr().unwrap()).await;
+    for command in [&["EVAL", "return 1", "0"][..], &["HELLO", "3"], &["CLIENT", "TRACKING", "ON"]] {
+        tracking.call_args(command).await;
+    }
+
+    let mut blocked = Redis::connect(node.resp_addr().unwrap()).await;
+    blocked.send(b"BLPOP list 0\r\n").await;
+    [tracking, blocked]
+}
+
+/// Returns the numbers of descriptors, threads and tasks.
+fn usage() -> [usize; 3] {
+    let count = |dir| fs::read_dir(dir).unwrap().count();
+    [count("/proc/self/fd"), count("/proc/self/task"), Handle::current().metrics().num_alive_tasks()]
+}
+
+fn files_open_in(dir: &Path) -> usize {
+    let paths = fs::read_dir("/proc/self/fd").unwrap().filter_map(|fd| fs::read_link(fd.ok()?.path()).ok());
+    paths.filter(|path| path.starts_with(dir)).count()
+}
+
+fn status_line(field: &str) -> String {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    status.lines().find(|line| line.starts_with(field)).unwrap().to_owned()
+}
