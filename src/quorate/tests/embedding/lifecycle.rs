@@ -121,6 +121,8 @@ fn restarts_leak_nothing_and_leave_the_process_unchanged() {
         .args([name, "--exact", "--include-ignored", "--nocapture"])
         .envs([(ALONE, "1"), ("QUORATE_GROUPS", "invalid"), ("PATH", "/nonexistent")])
         .envs([("RAYON_NUM_THREADS", "1"), ("SEEDED_PANIC_KEY", POISON_KEY)])
+        // With several arenas or an adaptive threshold, glibc keeps freed memory that looks like a leak.
+        .envs([("MALLOC_ARENA_MAX", "1"), ("MALLOC_MMAP_THRESHOLD_", "131072")])
         .output()
         .unwrap();
 
@@ -146,12 +148,12 @@ async fn restart_often() {
         let _clients = use_features(&node).await;
 
         node.shutdown().await.unwrap();
-        assert_eq!(files_open_in(dir.path()), 0);
         stopped_handles.push(node);
         quorate_alloc::trim();
         resident.push(quorate_alloc::resident_bytes().unwrap() >> 20);
     }
 
+    await_files_closed(dir.path()).await;
     fail_with_open_groups(dir.path()).await;
 
     // The remaining thread is rayon's global pool, which sled starts once.
@@ -168,12 +170,11 @@ async fn fail_with_open_groups(dir: &Path) {
     let node = ready(builder(dir).set("request-timeout", "1s")).await;
     node.set(POISON_KEY, "", Ttl::Never).await.unwrap_err();
     node.stopped().await.unwrap_err();
-    assert_eq!(files_open_in(dir), 0);
 
     // The start itself fails if the log has recorded that the write was committed.
     let restart = async { builder(dir).start().await?.stopped().await };
     restart.await.unwrap_err();
-    assert_eq!(files_open_in(dir), 0);
+    await_files_closed(dir).await;
 }
 
 /// Uses the features that have threads, tasks or files of their own. Returns clients that stay connected.
@@ -194,6 +195,11 @@ async fn use_features(node: &Node) -> [Redis; 2] {
 fn usage() -> [usize; 3] {
     let count = |dir| fs::read_dir(dir).unwrap().count();
     [count("/proc/self/fd"), count("/proc/self/task"), Handle::current().metrics().num_alive_tasks()]
+}
+
+/// The locks are free when a node has stopped, but another thread may still be closing its last files.
+async fn await_files_closed(dir: &Path) {
+    eventually("the files are closed", async || (files_open_in(dir) == 0).then_some(())).await;
 }
 
 fn files_open_in(dir: &Path) -> usize {
