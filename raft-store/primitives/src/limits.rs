@@ -59,14 +59,20 @@ pub const LOCK_OWNER_BYTES_MAX: usize = 256;
 pub const LOCK_VALUE_BYTES_MAX: usize = 8 * LOCK_OWNER_BYTES_MAX;
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// How long the reply to an idempotent request is stored, in ms of group time.
+/// How long an idempotency record is kept if its request states no time, and the longest time that a request
+/// may state, in ms.
 pub const IDEMPOTENCY_TTL_MS: u64 = 600_000;
-/// The bytes that idempotency records may use in a group of any size.
-pub const IDEMPOTENCY_BYTES_MIN: u64 = 16 << 20;
-/// The bytes that the idempotency records of one token may use, whatever those of others use.
-pub const IDEMPOTENCY_OWNER_BYTES_MIN: u64 = 256 << 10;
-/// In a large group, idempotency records may use 1/N of its bytes.
-pub const IDEMPOTENCY_SHARE_DIVISOR: u64 = 8;
+/// By default, the idempotency records on a node may use one part in this many of its memory limit.
+pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
+/// One part in this many of a group's budget for idempotency records is reserved for deletes, and for
+/// renewals and releases of locks.
+pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
+/// One user may always use one part in this many of the budget, whatever the others use.
+pub const IDEMPOTENCY_OWNER_DIVISOR: u64 = 64;
+/// One idempotency record may use one part in this many of the budget. A larger result is not stored.
+pub const IDEMPOTENCY_RECORD_DIVISOR: u64 = 4;
+/// How long a group may take to remove idempotency records after they have expired, in ms.
+pub const IDEMPOTENCY_REMOVAL_MS: u64 = 250;
 /// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's
 /// proposals until some are acknowledged. The log entry that reaches the limit may exceed it.
 pub const SESSION_BYTES_MAX: usize = 16 << 20;

@@ -57,9 +57,8 @@ pub enum Rejection {
     /// such as `NOGROUP`.
     #[error("{0}")]
     InvalidState(Cow<'static, str>),
-    /// The group has reached its limit of idempotency keys, invalidations or transaction records. Old ones
-    /// are purged soon.
-    #[error("too many idempotency keys, invalidations or transaction records are stored; retry later")]
+    /// The group has reached its limit of invalidations or transaction records. Old ones are purged soon.
+    #[error("too many invalidations or transaction records are stored; retry later")]
     TooMany,
     /// The idempotency key was already used for a different request.
     #[error("the idempotency key was already used for a different request")]
@@ -89,4 +88,73 @@ pub enum Rejection {
         /// The epoch of the namespace's last change, as the group knows it.
         changed_at: u64,
     },
+    /// The lock of a fenced write has expired, or has another fencing token.
+    #[error("fencing token {fence} is stale: the lock has expired or has a new owner")]
+    StaleFence {
+        /// The fencing token that the write has named.
+        fence: u64,
+    },
+    /// The request has no idempotency record, and its user may not store another one.
+    #[error(
+        "the budget for idempotency records is full: this user's records take {used_bytes} bytes in the \
+         group, and its share is {allowed_bytes}; state a shorter validity, or raise --idempotency-memory"
+    )]
+    IdempotencyBudgetFull {
+        /// The size of the user's records in this group.
+        used_bytes: u64,
+        /// The size up to which the user may store records.
+        allowed_bytes: u64,
+        /// The time after which enough of the user's records have expired, in ms.
+        retry_after_ms: u64,
+    },
+    /// The request is no longer valid, and has no idempotency record. This copy has changed nothing, but an
+    /// earlier one may have been applied.
+    #[error(
+        "the request's validity has ended, and its idempotency record may have expired; an earlier copy may \
+         have been applied"
+    )]
+    RequestExpired,
+    /// An earlier write of the batch to the same key has no idempotency record.
+    #[error(
+        "not executed, because an earlier write of the batch to this key has no stored result; try again"
+    )]
+    EarlierWriteNotStored,
+    /// The marker that an idempotency record contains in place of a very large result. Unlike the other
+    /// rejections, it says that the request was executed.
+    #[error("the request was already executed, but its result was too large to be stored; read the keys")]
+    ResultNotStored,
+}
+
+impl Rejection {
+    /// Returns whether the rejection describes only one attempt, so that the same command may succeed on the
+    /// same data.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::NotOwner
+            | Self::Locked
+            | Self::Aborted
+            | Self::TooMany
+            | Self::NotAdmitted
+            | Self::NamespaceMismatch { .. }
+            | Self::IdempotencyBudgetFull { .. }
+            | Self::EarlierWriteNotStored => true,
+            Self::Missing
+            | Self::VersionMismatch { .. }
+            | Self::NotANumber
+            | Self::Overflow
+            | Self::WrongContent
+            | Self::TooLarge
+            | Self::ConditionNotMet
+            | Self::NotAFloat
+            | Self::WrongType
+            | Self::InvalidArgument(_)
+            | Self::InvalidState(_)
+            | Self::IdempotencyKeyReused
+            | Self::OverBudget
+            | Self::TooCostly
+            | Self::StaleFence { .. }
+            | Self::RequestExpired
+            | Self::ResultNotStored => false,
+        }
+    }
 }

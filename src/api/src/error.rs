@@ -79,6 +79,8 @@ pub enum ErrorKind {
     OriginFailed,
     /// The fencing token of a write is stale: its lock has expired or has a new owner.
     StaleFence,
+    /// The validity that an idempotent request has stated has ended, and the request has no stored result.
+    RequestExpired,
 }
 
 /// An error with everything a client needs to decide what to do.

@@ -1,96 +1,186 @@
-//! Idempotent writes: a client may retry a request with the same idempotency key, and it is executed only
-//! once. Both protocols convert their requests and replies here.
-//!
-//! The reply is stored next to the key, in the same log entry as the change ([`Idempotent`]). So a retry may
-//! go to any node, even while the first attempt is still in flight.
+//! Idempotent writes: a client may send any number of copies of a request with the same idempotency key, and
+//! it is executed at most once (`docs/design/idempotency.md`). Both protocols convert their requests and
+//! replies here.
 
 use bytes::Bytes;
-use quorate_primitives::codec::put_bytes;
+use quorate_primitives::GroupId;
+use quorate_primitives::codec::{put_bytes, put_value};
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
-use quorate_state::command::{Branch, Command, Idempotent, Rejection, Reply, Txn};
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
+use quorate_state::command::{
+    Append, Branch, Command, Fence, IdempotencyRecord, Idempotent, IdempotentRequest, Rejection, Reply, Txn,
+};
 use sha2::{Digest, Sha256};
 
 use crate::error::{Error, ErrorKind, Result};
 
-/// Identifies a request across retries.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Identifies a request across its copies.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct IdempotencyKey {
     /// The id of the caller's user, which scopes the idempotency key. That of `default` is 0.
     pub caller: u64,
     /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,
+    /// The cluster time at which the request stops being valid, in ms, if the client has stated one.
+    pub valid_until_ms: Option<u64>,
     /// The arguments as the client sent them, if a retry may yield another command: with a new seed,
     /// timestamp or TTL. They then identify the request instead of the command.
     pub arguments: Option<Vec<Bytes>>,
+    /// Set if this copy must not be executed, for example because of a rate limit. It gets the stored result
+    /// if there is one, and otherwise this error.
+    pub refusal: Option<Error>,
+}
+
+/// The kind of command that an [`Idempotent`] stands for, which determines the form of its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyShape {
+    /// A command on its own.
+    Single,
+    /// A [`Txn`].
+    Txn,
+    /// A [`Branch`].
+    Branch,
+}
+
+/// The reply to a command that was sent as an [`Idempotent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unwrapped {
+    /// The reply to the command itself.
+    pub reply: Reply,
+    /// If the reply is stored, the group and the group time (ms) that belong to it.
+    pub stored_at: Option<(GroupId, u64)>,
 }
 
 impl IdempotencyKey {
-    /// Returns the command that executes `command` at most once, and a function that converts its reply to
-    /// that of `command`. The function fails if the idempotency key was used for a different write, or cannot
-    /// be stored.
+    /// Returns the command that executes `command` at most once, and only while `fence` is current.
+    /// `position` is the command's index if it is part of a batch.
+    ///
+    /// The node must still fill in its [terms](IdempotentRequest) for the record.
     ///
     /// # Errors
     /// If the command has no key.
-    pub fn wrap(&self, command: Command) -> Result<(Command, impl FnOnce(Reply) -> Result<Reply> + use<>)> {
+    pub fn wrap(
+        &self,
+        command: Command,
+        fence: Option<&Fence>,
+        position: Option<usize>,
+    ) -> Result<(Idempotent, ReplyShape)> {
         let no_key = "an idempotent request must operate on at least one key";
         let first = command.key().ok_or_else(|| Error::not_applied(ErrorKind::BadRequest, no_key))?;
-        let reply_key = self.reply_key(first);
-        let request_digest = self.digest_of(&command);
-        let is_branch = matches!(command, Command::Branch(_));
-        let is_txn = matches!(command, Command::Txn(_));
-        let branch = match command {
-            Command::Branch(branch) => branch,
+        let record_key = self.record_key(first, position);
+
+        let (branch, shape) = match command {
+            Command::Branch(branch) => (branch, ReplyShape::Branch),
             Command::Txn(Txn { watched: compared, commands: then, .. }) => {
-                Branch { compared, then, otherwise: Vec::new() }
+                (Branch { compared, then, otherwise: Vec::new() }, ReplyShape::Txn)
             }
-            single => Branch { compared: Vec::new(), then: vec![single], otherwise: Vec::new() },
+            single => (
+                Branch { compared: Vec::new(), then: vec![single], otherwise: Vec::new() },
+                ReplyShape::Single,
+            ),
         };
-        let unwrap = move |reply| match reply {
-            Reply::Rejected(Rejection::TooMany) => {
-                let detail =
-                    "too many idempotency keys of this token are stored; they expire after 10 minutes";
-                Err(Error::not_applied(ErrorKind::QueueFull, detail))
-            }
-            Reply::Rejected(Rejection::IdempotencyKeyReused) => {
-                let detail = "this idempotency key was already used for a different request";
-                Err(Error::not_applied(ErrorKind::InvalidValue, detail))
-            }
-            Reply::Branched { succeeded: false, .. } if is_txn => {
-                Ok(Reply::Rejected(Rejection::VersionMismatch { current: None }))
-            }
-            Reply::Branched { replies, .. } if is_txn => Ok(Reply::Many(replies)),
-            Reply::Branched { mut replies, .. } if !is_branch && !replies.is_empty() => {
-                Ok(replies.swap_remove(0))
-            }
-            reply => Ok(reply),
-        };
-        Ok((Command::Idempotent(Idempotent { reply_key, request_digest, branch }), unwrap))
+
+        let request = Box::new(IdempotentRequest {
+            record_key,
+            digest: self.digest_of(&branch, shape, fence),
+            valid_until_ms: self.valid_until_ms,
+            ttl_ms: IDEMPOTENCY_TTL_MS,
+            budget_bytes: 0,
+            group: 0,
+        });
+        let fence = fence.cloned().map(Box::new);
+        Ok((Idempotent { request, fence, follows: None, waits_for_lock: false, branch }, shape))
     }
 
-    fn reply_key(&self, first: &Key) -> Key {
+    /// Returns the key of the record, for a request whose first key is `first`. Each write of a batch has its
+    /// own record, which its `position` tells apart.
+    pub fn record_key(&self, first: &Key, position: Option<usize>) -> Key {
         // Tokens whose numbers collide have one share in common. Owner 0 stands for a cluster without tokens.
         let owner = match self.caller {
             0 => 0,
             caller => 1 + (caller % u64::from(IDEMPOTENCY_RECORDS - 1)) as u16,
         };
-        let name = Sha256::new()
-            .chain_update(self.caller.to_be_bytes())
-            .chain_update(first.namespace().to_be_bytes())
-            .chain_update(&self.name);
-        first.idempotency_record(owner, &name.finalize())
+
+        let mut name = Vec::with_capacity(24 + self.name.len());
+        put_value(&mut name, &(self.caller, first.namespace(), position));
+        name.extend_from_slice(&self.name);
+        first.idempotency_record(owner, &hash(&name))
     }
 
-    fn digest_of(&self, command: &Command) -> u128 {
-        let mut encoded = Vec::new();
-        match &self.arguments {
-            Some(arguments) => {
-                for argument in arguments.iter() {
-                    put_bytes(&mut encoded, argument);
-                }
+    /// Returns a digest of what the client has sent. It must not depend on the node that has received it.
+    fn digest_of(&self, branch: &Branch, shape: ReplyShape, fence: Option<&Fence>) -> [u8; 16] {
+        let mut encoded = Vec::with_capacity(128);
+        put_value(&mut encoded, &(shape as u8, self.valid_until_ms, fence));
+
+        if let Some(arguments) = &self.arguments {
+            for argument in arguments {
+                put_bytes(&mut encoded, argument);
             }
-            None => command.put(&mut encoded),
+            return hash(&encoded);
         }
-        let digest = Sha256::digest(&encoded);
-        u128::from_le_bytes(std::array::from_fn(|at| digest[at]))
+
+        put_value(&mut encoded, &(&branch.compared, branch.then.len()));
+        for command in branch.then.iter().chain(&branch.otherwise) {
+            match command {
+                // The limit is a setting of the node.
+                Command::Append(append) => {
+                    Command::Append(Append { len_max: 0, ..append.clone() }).put(&mut encoded);
+                }
+                other => other.put(&mut encoded),
+            }
+        }
+        hash(&encoded)
     }
+}
+
+/// Returns the first half of the SHA-256 digest, which is enough to rule out a collision.
+fn hash(bytes: &[u8]) -> [u8; 16] {
+    let digest = Sha256::digest(bytes);
+    std::array::from_fn(|at| digest[at])
+}
+
+impl ReplyShape {
+    /// Converts the reply to an [`Idempotent`] to the reply to the command that it stands for.
+    ///
+    /// # Errors
+    /// `internal`, if the record is malformed.
+    pub fn unwrap(self, reply: Reply) -> Result<Unwrapped> {
+        let (result, stored_at) = match reply {
+            Reply::Stored(encoded) => {
+                let record = IdempotencyRecord::decode(encoded).map_err(|error| {
+                    Error::internal(format!("an idempotency record is malformed: {error}"))
+                })?;
+                (record.result, Some((record.group, record.time_ms)))
+            }
+            unstored => (unstored, None),
+        };
+
+        let reply = match (self, result) {
+            (Self::Txn, Reply::Branched { succeeded: false, .. }) => {
+                Reply::Rejected(Rejection::VersionMismatch { current: None })
+            }
+            (Self::Txn, Reply::Branched { replies, .. }) => Reply::Many(replies),
+            (Self::Single, Reply::Branched { mut replies, .. }) if !replies.is_empty() => {
+                replies.swap_remove(0)
+            }
+            (_, result) => result,
+        };
+        Ok(Unwrapped { reply, stored_at })
+    }
+}
+
+/// Returns the error for a rejection that only an idempotent request can get, or `None` for any other.
+pub fn idempotency_error(rejection: &Rejection) -> Option<Error> {
+    let detail = || rejection.to_string();
+    Some(match rejection {
+        Rejection::IdempotencyKeyReused => Error::not_applied(ErrorKind::InvalidValue, detail()),
+        Rejection::IdempotencyBudgetFull { retry_after_ms, .. } => {
+            Error::not_applied(ErrorKind::QueueFull, detail()).retry_after_ms(*retry_after_ms)
+        }
+        Rejection::EarlierWriteNotStored => Error::not_applied(ErrorKind::Timeout, detail()),
+        // This copy has changed nothing, but the client asks about its request.
+        Rejection::RequestExpired => Error::unknown(ErrorKind::RequestExpired, detail()),
+        Rejection::ResultNotStored => Error::unknown(ErrorKind::TooLarge, detail()),
+        _ => return None,
+    })
 }

@@ -304,6 +304,12 @@ impl Group {
         self.leadership.now_ms()
     }
 
+    /// Like [`Self::now_ms`], but `None` until this replica has led the group or heard from a leader. Before
+    /// that, its clock may lack the time for which the node was down.
+    pub fn synchronized_ms(&self) -> Option<u64> {
+        self.leadership.applied.clock.synchronized_ms()
+    }
+
     /// Waits until the map's content may have changed, or the replica has stopped. After a stop, another
     /// instance may have taken its place.
     pub async fn content_changed(&self) {

@@ -25,6 +25,8 @@ pub struct ReleasedSlots {
     pub epoch: u64,
     /// The source group's version.
     pub version: u64,
+    /// See [`TtlMap::expired_requests_until_ms`].
+    pub expired_requests_until_ms: u64,
     /// The slots from which keys were removed, each with the largest version of its removed keys.
     pub removed: Vec<(Slot, u64)>,
     /// The invalidations in these slots whose entries may still be stored.
@@ -75,7 +77,15 @@ impl MigrationSource {
         let slots = map.txns().released_slots(id)?;
         let removed = map.migration_source().tombstone_versions(&slots);
         let invalidated = map.invalidations().in_slots(&slots);
-        Some(ReleasedSlots { slots, epoch: map.owned().0, version: map.version(), removed, invalidated })
+        let expired_requests_until_ms = map.expired_requests_until_ms();
+        Some(ReleasedSlots {
+            slots,
+            epoch: map.owned().0,
+            version: map.version(),
+            expired_requests_until_ms,
+            removed,
+            invalidated,
+        })
     }
 }
 

@@ -1,19 +1,72 @@
-//! The `Idempotency-Key` header lets a client retry a write safely
-//! (draft-ietf-httpapi-idempotency-key-header).
+//! The headers with which a client retries a write safely: `Idempotency-Key`
+//! (draft-ietf-httpapi-idempotency-key-header), its validity, and what the response says about both.
 
-use axum::http::{HeaderMap, HeaderName};
-use quorate_api::error::Result;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue};
+use axum::response::{IntoResponse, Response};
+use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::Caller;
+use quorate_cluster::ClusterNode;
 use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
-use crate::problem::bad_request;
+use crate::AppState;
+use crate::extract::DataRequest;
+use crate::problem::{ApiError, ApiResult, bad_request};
+use crate::route::{Input, Route, parameters};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const VALID_UNTIL: HeaderName = HeaderName::from_static("x-quorate-valid-until-ms");
+const STORED: HeaderName = HeaderName::from_static("x-quorate-stored");
+const CLUSTER_TIME: HeaderName = HeaderName::from_static("x-quorate-cluster-time-ms");
+
+/// The idempotency key of a request, if it has one.
+#[derive(Debug)]
+pub(crate) struct Idempotency(pub(crate) Option<IdempotencyKey>);
+
+/// The refusal of a request whose user is over its rate limit. The router stores it in the extensions of a
+/// request with an idempotency key, because that request may still get a stored result.
+#[derive(Debug, Clone)]
+pub(crate) struct OverRateLimit(pub(crate) Error);
+
+impl FromRequestParts<AppState> for Idempotency {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
+        Ok(Self(parse_idempotency_key(parts, &DataRequest::of(parts)?.caller)?))
+    }
+}
+
+impl Input for Idempotency {
+    fn declare(route: Route) -> Route {
+        route.params(&[&parameters::IDEMPOTENCY_KEY, &parameters::VALID_UNTIL]).errors(&[
+            ErrorKind::InvalidValue,
+            ErrorKind::RequestExpired,
+            ErrorKind::TooLarge,
+        ])
+    }
+}
+
+/// Returns whether a request has an idempotency key that its route accepts.
+pub(crate) fn is_idempotent(route: &Route, request: &Parts) -> bool {
+    !request.method.is_safe()
+        && request.headers.contains_key(IDEMPOTENCY_KEY)
+        && route.accepts_header(IDEMPOTENCY_KEY.as_str())
+}
 
 /// Returns the request's idempotency key, scoped to the caller.
-pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Result<Option<IdempotencyKey>> {
-    let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
+pub(crate) fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<Option<IdempotencyKey>> {
+    let valid_until_ms = request.headers.get(VALID_UNTIL).map(parse_valid_until).transpose()?;
+    let Some(value) = request.headers.get(IDEMPOTENCY_KEY) else {
+        return match valid_until_ms {
+            Some(_) => {
+                Err(bad_request("X-Quorate-Valid-Until-Ms needs an Idempotency-Key; send both or neither"))
+            }
+            None => Ok(None),
+        };
+    };
+
     let name = value.as_bytes();
     let name = name.strip_prefix(b"\"").and_then(|name| name.strip_suffix(b"\"")).unwrap_or(name);
     if name.len() > IDEMPOTENCY_KEY_BYTES_MAX {
@@ -24,5 +77,47 @@ pub(crate) fn parse_idempotency_key(headers: &HeaderMap, caller: &Caller) -> Res
     if name.is_empty() {
         return Err(bad_request("Idempotency-Key is empty; send a unique value, or omit the header"));
     }
-    Ok(Some(IdempotencyKey { caller: caller.id(), name: name.to_vec(), arguments: None }))
+
+    let refusal = request.extensions.get().map(|OverRateLimit(error)| error.clone());
+    Ok(Some(IdempotencyKey {
+        caller: caller.id(),
+        name: name.to_vec(),
+        valid_until_ms,
+        arguments: None,
+        refusal,
+    }))
+}
+
+fn parse_valid_until(value: &HeaderValue) -> Result<u64> {
+    let digits = value.to_str().ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+    digits.and_then(|digits| digits.parse().ok()).ok_or_else(|| {
+        bad_request(format!(
+            "X-Quorate-Valid-Until-Ms is {value:?}, but must be a Unix time in milliseconds; add the validity to \
+             the X-Quorate-Cluster-Time-Ms of /readyz"
+        ))
+    })
+}
+
+/// Completes a response, which may be an error. If it is the stored result of its request, it says so.
+pub(crate) fn marked(response: ApiResult, is_stored: bool) -> ApiResult {
+    if !is_stored {
+        return response;
+    }
+
+    let mut response = response.into_response();
+    response.headers_mut().insert(STORED, HeaderValue::from_static("true"));
+    Ok(response)
+}
+
+/// Adds the headers that every response to a request with an idempotency key has.
+pub(crate) fn add_headers(node: &ClusterNode, response: &mut Response) {
+    response.headers_mut().entry(STORED).or_insert(HeaderValue::from_static("false"));
+    add_cluster_time(node, response);
+}
+
+/// Tells the client the cluster time, if this node knows it.
+pub(crate) fn add_cluster_time(node: &ClusterNode, response: &mut Response) {
+    if let Some(time_ms) = node.cluster_time_ms() {
+        response.headers_mut().insert(CLUSTER_TIME, HeaderValue::from(time_ms));
+    }
 }

@@ -21,13 +21,13 @@ use tokio::time::Instant;
 
 use crate::etag::EntityTags;
 use crate::extract::DataRequest;
+use crate::idempotency::Idempotency;
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta};
 use crate::route::headers::{HIT_HEADERS, LOCATION, WRITTEN_HEADERS};
 use crate::route::parameters::{
-    CONSISTENCY, FILL_LEASE, FILL_TOKEN, IDEMPOTENCY_KEY, IF_ABSENT, IF_MATCH, IF_NONE_MATCH, MAX_STALENESS,
-    REFRESH, WAIT,
+    CONSISTENCY, FILL_LEASE, FILL_TOKEN, IF_ABSENT, IF_MATCH, IF_NONE_MATCH, MAX_STALENESS, REFRESH, WAIT,
 };
 use crate::route::{Input, Route, parameters};
 use crate::write_request::WriteOperation;
@@ -163,7 +163,7 @@ impl FromRequestParts<AppState> for KeyWrite {
         }
         let fence = parse_fence(&parts.headers, caller, target.key.namespace())?;
         let fill = fill_lease::parse_fill_token(&parts.headers)?;
-        let idempotency_key = idempotency::parse_idempotency_key(&parts.headers, caller)?;
+        let idempotency_key = idempotency::parse_idempotency_key(parts, caller)?;
         let condition = etag::put_condition(&parts.headers)?;
         request.check_route(&app.node, parts)?;
         Ok(Self { request, condition, fence, fill, idempotency_key })
@@ -173,8 +173,8 @@ impl FromRequestParts<AppState> for KeyWrite {
 impl Input for KeyWrite {
     fn declare(route: Route) -> Route {
         use ErrorKind::{DiskFull, InvalidValue, QuotaExceeded, StaleFence, VersionMismatch};
-        let route = KeyRequest::declare(route)
-            .params(&[&IF_MATCH, &parameters::FENCE, &IDEMPOTENCY_KEY, &FILL_TOKEN])
+        let route = Idempotency::declare(KeyRequest::declare(route))
+            .params(&[&IF_MATCH, &parameters::FENCE, &FILL_TOKEN])
             .errors(&[VersionMismatch, StaleFence, QuotaExceeded, DiskFull, InvalidValue]);
         if route.method != Method::PUT {
             return route;
@@ -198,12 +198,19 @@ impl KeyWrite {
             (Some(token), WriteOperation::Delete) => return self.renew_lease(app, token, 0).await,
             _ => {}
         }
+
         let command = edit.command(self.request.target.key.clone(), condition);
         self.request.caller.check_command(&command)?;
+
+        let mut is_stored = false;
         let result = match (&self.fence, self.fill, &self.idempotency_key, &command) {
             (None, None, None, _) => app.node.write(command.clone(), self.request.deadline).await?,
-            (None, None, Some(name), _) => {
-                app.node.write_idempotent(command.clone(), name, self.request.deadline).await?
+            (fence, None, Some(key), _) => {
+                let writing =
+                    app.node.write_idempotent(command.clone(), fence.as_ref(), key, self.request.deadline);
+                let result = writing.await?;
+                is_stored = result.is_stored;
+                result.written
             }
             (Some(fence), None, None, _) => {
                 app.node.locks().write_fenced(vec![command.clone()], fence, self.request.deadline).await?
@@ -218,13 +225,14 @@ impl KeyWrite {
                 )
                 .into());
             }
-            _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
         };
+
         let meta = ResponseMeta::from_write(&result);
-        match response::from_write(&self.request.target, &command, &result) {
+        let response = match response::from_write(&self.request.target, &command, &result) {
             Ok(response) => response.into_response(&meta),
             Err(rejected) => Ok((meta.headers(), ApiError(rejected)).into_response()),
-        }
+        };
+        idempotency::marked(response, is_stored)
     }
 
     /// Restarts the TTL of the key's fill lease, or releases it if `ttl_ms` is 0.

@@ -110,6 +110,7 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::StaleFence => {
             (S::PRECONDITION_FAILED, "stale-fence", "The lock has expired or has a new owner")
         }
+        ErrorKind::RequestExpired => (S::GONE, "request-expired", "The request is no longer valid"),
         ErrorKind::TooLarge => (S::PAYLOAD_TOO_LARGE, "too-large", "Too large"),
         ErrorKind::MediaType => (S::UNSUPPORTED_MEDIA_TYPE, "media-type", "Unsupported media type"),
         ErrorKind::InvalidValue => (S::UNPROCESSABLE_ENTITY, "invalid-value", "Invalid value"),
@@ -189,7 +190,7 @@ pub(crate) fn render(response: &mut Response, error: &Error, request_id: &str) {
 mod tests {
     use super::*;
 
-    const KINDS: [(ErrorKind, u16); 34] = [
+    const KINDS: [(ErrorKind, u16); 35] = [
         (ErrorKind::BadRequest, 400),
         (ErrorKind::BadKey, 400),
         (ErrorKind::Miss, 404),
@@ -207,6 +208,7 @@ mod tests {
         (ErrorKind::WouldLoseQuorum, 409),
         (ErrorKind::OperationRunning, 409),
         (ErrorKind::Conflict, 409),
+        (ErrorKind::RequestExpired, 410),
         (ErrorKind::VersionMismatch, 412),
         (ErrorKind::StaleFence, 412),
         (ErrorKind::TooLarge, 413),

@@ -25,6 +25,7 @@ use quorate_node::deadline::Deadline;
 
 use crate::extract::Admitted;
 use crate::handlers::{health, routes};
+use crate::idempotency::{self, OverRateLimit};
 use crate::middleware::{auth, inputs};
 use crate::problem::{ApiError, ApiResult};
 use crate::route::{Route, RouteAccess};
@@ -78,8 +79,26 @@ impl Handler<(), AppState> for Endpoint {
                 Ok(caller) => caller,
                 Err(refusal) => return *refusal,
             };
+
+            // A request with an idempotency key gets its stored result even if its user is over the rate
+            // limit.
+            let is_idempotent = idempotency::is_idempotent(self.route, &parts);
+            let is_within_rate = match auth::charge_rate(&app.node, caller.as_ref(), self.route.access) {
+                Ok(()) => true,
+                Err(refusal) if is_idempotent => {
+                    parts.extensions.insert(OverRateLimit(refusal));
+                    false
+                }
+                Err(refusal) => return ApiError(refusal).into_response(),
+            };
+
             let mut response = self.serve(&app, &mut parts, body, caller).await.into_response();
-            auth::count(&app.node, &response);
+            if is_within_rate {
+                auth::count(&app.node, &response);
+            }
+            if is_idempotent {
+                idempotency::add_headers(&app.node, &mut response);
+            }
             if self.pattern != self.route.path {
                 key_path::vary_by_key(&mut response);
             }

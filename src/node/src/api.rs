@@ -164,11 +164,16 @@ impl Node {
     ) -> Completed<WriteOk> {
         let requests = &self.inner.requests;
 
-        if let [command] = writes {
-            let result = requests.write(command, acknowledge, deadline).await;
-            return Completed { results: vec![result], stop: None };
+        let mut written = if let [command] = writes {
+            Completed { results: vec![requests.write(command, acknowledge, deadline).await], stop: None }
+        } else {
+            requests.write_pipeline(writes, order, acknowledge, deadline).await
+        };
+
+        if written.results.iter().any(Result::is_err) {
+            Box::pin(requests.replay_refused(writes, &mut written.results, deadline)).await;
         }
-        requests.write_pipeline(writes, order, acknowledge, deadline).await
+        written
     }
 
     /// Executes one read.

@@ -1,6 +1,7 @@
 //! Errors that several modules create, and changes to the outcome of an error.
 
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::idempotency::idempotency_error;
 use quorate_api::types::Operation;
 use quorate_primitives::GroupId;
 use quorate_primitives::limits::TTL_MS_MAX;
@@ -58,6 +59,10 @@ pub fn check_value_size(bytes: usize, bytes_max: usize) -> Result<()> {
 
 /// Returns the error for a command that the state machine of `group` has rejected.
 pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
+    if let Some(error) = idempotency_error(rejection) {
+        return error.group(group);
+    }
+
     let kind = match rejection {
         Rejection::Missing => ErrorKind::Miss,
         Rejection::VersionMismatch { .. } | Rejection::ConditionNotMet => ErrorKind::VersionMismatch,
@@ -66,12 +71,17 @@ pub fn rejection_error(rejection: &Rejection, group: GroupId) -> Error {
         | Rejection::WrongContent
         | Rejection::WrongType
         | Rejection::IdempotencyKeyReused
+        | Rejection::IdempotencyBudgetFull { .. }
+        | Rejection::RequestExpired
+        | Rejection::EarlierWriteNotStored
+        | Rejection::ResultNotStored
         | Rejection::InvalidArgument(_)
         | Rejection::InvalidState(_) => ErrorKind::InvalidValue,
         Rejection::TooLarge | Rejection::OverBudget | Rejection::TooCostly => ErrorKind::TooLarge,
         Rejection::TooMany | Rejection::NotAdmitted | Rejection::NamespaceMismatch { .. } => {
             ErrorKind::QueueFull
         }
+        Rejection::StaleFence { .. } => ErrorKind::StaleFence,
         Rejection::NotOwner => ErrorKind::Moving,
         Rejection::Locked | Rejection::Aborted => ErrorKind::Timeout,
     };

@@ -60,8 +60,9 @@ use catalog::store::MetadataStore;
 pub use catalog::users::{TokenRequest, UserSettings, Users};
 pub use features::blocked_keys::BlockedKeys;
 pub use features::fill_leases::{FillAttempt, FillLease, FillLeases, FillOptions, FillToken};
+pub use features::idempotency::{BatchWrite, IdempotentOk};
 pub use features::import::ImportCounts;
-pub use features::locks::{Fence, LockAcquisition, LockInfo, LockResult, LockWaiter, Locks, lock_key};
+pub use features::locks::{LockAcquisition, LockInfo, LockResult, LockWaiter, Locks, lock_key, was_released};
 pub use features::mirror::transfer::{MirroredParts, PartAssembler, is_mirrored_part};
 pub use features::mirror::{
     CURSORS as MIRROR_CURSORS, KnownDeletion, MergeCounts, Mirror, MirroredState, StateRank, decode_states,
@@ -83,6 +84,7 @@ pub use quorate_config::namespace::MIRROR_STAMPS;
 pub use quorate_config::read_consistency::Consistency;
 pub use quorate_group::SlotOwnership;
 use quorate_runtime::client_memory::ClientMemory;
+pub use quorate_state::command::Fence;
 use quorate_telemetry::trace::SlowLog;
 pub use quorate_transport::peer::PeerState;
 use quorate_transport::tls::Security;

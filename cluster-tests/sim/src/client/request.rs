@@ -170,6 +170,7 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
         | Reply::Collection(_)
         | Reply::Reassigned(_)
         | Reply::Recovered(_)
+        | Reply::Stored(_)
         | Reply::Decided(_) => {
             return OperationResult::failed("unexpected reply type".to_owned());
         }

@@ -273,9 +273,10 @@ async fn write_under_lock(node: &ClusterNode, owner: u64, duration: Duration) {
 /// Sends an increment with an idempotency key, possibly as a retry.
 async fn count(node: &ClusterNode, number: usize, shared: &Shared) {
     let incr = Incr { key: key("hits"), by: 1, init: Some(0), ttl_ms: None, condition: Condition::None };
-    let request = IdempotencyKey { caller: 0, name: number.to_string().into(), arguments: None };
-    let done = node.write_idempotent(Command::Incr(incr), &request, Instant::now() + REQUEST_TIMEOUT).await;
-    if done.is_ok_and(|done| matches!(done.reply, Reply::Written(_))) {
+    let request = IdempotencyKey { caller: 0, name: number.to_string().into(), ..Default::default() };
+    let done =
+        node.write_idempotent(Command::Incr(incr), None, &request, Instant::now() + REQUEST_TIMEOUT).await;
+    if done.is_ok_and(|done| matches!(done.written.reply, Reply::Written(_))) {
         shared.lock().acknowledged[number] = true;
     }
 }

@@ -209,6 +209,10 @@ catalogue! {
         "a leader trusts a lease for its own duration, although a voter has promised a shorter one",
     87 ForgetLongerLease "forget-longer-lease"
         "a voter that restarts with a shorter lease does not wait for the longer one that it has promised",
+    88 UnstoredRefusal "unstored-refusal"
+        "an idempotent request that is refused because of the data gets no record, so a later copy is applied",
+    89 AcceptExpiredCopy "accept-expired-copy"
+        "a group applies a copy of an idempotent request although its record may have expired",
 }
 
 impl Mutant {

@@ -174,9 +174,17 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         2 => invalidations(),
         2 => (any::<bool>(), prop::collection::vec(copied_key(), 0..4))
             .prop_map(|(replaces, keys)| Command::Import(Import { replaces, keys })),
-        2 => (key(), 0..3u8, 0..2u128, prop::collection::vec(keyed(), 0..3)).prop_map(|(key, id, request, then)| {
+        2 => (key(), 0..3u8, 0..2u8, prop::collection::vec(keyed(), 0..3)).prop_map(|(key, id, request, then)| {
             let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
-            Command::Idempotent(Idempotent { reply_key: key.idempotency_record(0, &[id]), request_digest: request, branch })
+            let request = Box::new(IdempotentRequest {
+                record_key: key.idempotency_record(0, &[id]),
+                digest: [request; 16],
+                valid_until_ms: None,
+                ttl_ms: 500,
+                budget_bytes: u64::MAX,
+                group: 1,
+            });
+            Command::Idempotent(Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch })
         }),
     ]
 }
@@ -218,7 +226,7 @@ fn slot_migration_step() -> impl Strategy<Value = Command> {
         2 => (id(), few()).prop_map(|(id, slots)| Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots })),
         2 => (id(), keys(), 0..90u64, few()).prop_map(|(id, keys, version, slots): (_, _, _, SlotSet)| {
             let removed = slots.iter().map(|slot| (slot, version / 2)).collect();
-            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, namespace_epoch: 0, removed, keys })
+            Command::AcquireSlots(AcquireSlots { id, start_ms: 1_000, from: 3, slots, version, namespace_epoch: 0, expired_requests_until_ms: 0, removed, keys })
         }),
     ]
 }

@@ -1,86 +1,81 @@
-//! `idempotent`: idempotent writes. The reply is stored under the idempotency key and replayed when the
-//! client retries.
+//! `idempotent` and `store-result`: writes that take effect at most once, however many copies of them arrive
+//! (`docs/design/idempotency.md`).
+//!
+//! The result is stored in the same log entry as the write, or in the same cross-group transaction. Every
+//! later copy gets that result, and changes nothing.
 
-use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
-use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
-use quorate_primitives::limits::{
-    IDEMPOTENCY_BYTES_MIN, IDEMPOTENCY_OWNER_BYTES_MIN, IDEMPOTENCY_SHARE_DIVISOR, IDEMPOTENCY_TTL_MS,
-};
-use quorate_primitives::mutant;
+use quorate_primitives::codec::{DecodeError, Decoder, put_value};
+use quorate_primitives::key::Key;
 
 use super::{
-    Branch, CommandCodec, Condition, Content, Expiry, Rejection, ReplicatedCommand, Reply, Set, put_reply,
-    reply,
+    Access, Branch, Command, CommandCodec, Condition, Fence, IdempotentRequest, LockValue, Rejection,
+    ReplicatedCommand, Reply, put_reply, reply,
 };
-use crate::map::{FoundRecord, KeyLocation, TtlMap};
+use crate::map::{KeyLocation, TtlMap};
 
-/// Execute a branch at most once per idempotency key. The reply is that of [`Branch`]; a retry gets the
-/// original reply.
+/// Execute a branch at most once per idempotency key.
 ///
-/// Nothing is changed in these cases:
-/// - The key was used for a different request ([`Rejection::IdempotencyKeyReused`]).
-/// - The stored replies of the request's owner use too much memory ([`Rejection::TooMany`]).
-/// - All commands were rejected. The next request with this key is then executed normally.
+/// The reply is [`Reply::Stored`] if the request has a record, whether from this copy or from an earlier one.
+/// A refusal that depends on the data, such as a failed condition or a stale fence, is stored like a success.
 ///
-/// A reply that exceeds the value size limit is returned but not stored.
+/// Any other reply describes only this copy:
+/// - [`Rejection::IdempotencyKeyReused`], [`Rejection::RequestExpired`], or a
+///   [transient](Rejection::is_transient) rejection. Nothing has changed.
+/// - A [`Reply::Branched`] that has changed nothing, because all commands were rejected transiently, or
+///   because the client [waits for a lock](Self::waits_for_lock).
+/// - A [`Reply::Branched`] that is too large to be stored. Later copies get [`Rejection::ResultNotStored`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Idempotent {
-    /// The internal key that stores the reply; see [`Key::idempotency_record`].
-    pub reply_key: Key,
-    /// A digest of the request, to detect reuse of the idempotency key for a different request.
-    pub request_digest: u128,
+    /// The identity of the request. The boxes in this type keep every [`Command`] small.
+    pub request: Box<IdempotentRequest>,
+    /// The lock that must be held. If it is not, neither branch is executed.
+    pub fence: Option<Box<Fence>>,
+    /// In a batch, the record of the previous write to the same key. This write runs only if that record
+    /// exists, because a repetition of the batch would otherwise execute the two in the wrong order.
+    pub follows: Option<Box<Key>>,
+    /// Whether the client's node tries again if a lock is busy. Only its last attempt stores that refusal.
+    pub waits_for_lock: bool,
     /// The commands to execute.
     pub branch: Branch,
 }
 
 impl Idempotent {
-    /// Returns the stored reply, if it belongs to the same request.
-    fn stored_reply(&self, found: &FoundRecord<'_>) -> Result<Reply, Rejection> {
-        let mut stored = Decoder::new(found.uncompressed()?.into_owned().into());
-        let corrupt = |_| Rejection::WrongContent;
-        let request =
-            u128::from(stored.u64().map_err(corrupt)?) << 64 | u128::from(stored.u64().map_err(corrupt)?);
-        if request != self.request_digest {
-            return Err(Rejection::IdempotencyKeyReused);
-        }
-        // Times in a stored reply are relative to when it was stored.
-        Ok(reply(&mut stored).map_err(corrupt)?.shifted(found.record.stamp.modified_ms as i64))
+    /// Returns whether the request may use the reserve of the budget whatever the data is, because it only
+    /// deletes keys or releases locks.
+    pub fn only_deletes(&self) -> bool {
+        let mut commands = self.branch.then.iter().chain(&self.branch.otherwise);
+        commands.all(|command| matches!(command, Command::Delete(_) | Command::ReleaseLock(_)))
     }
 
-    /// Returns whether the request's owner may store another reply. A token may use as much as is still free,
-    /// so it never takes more than half, and several leave something for the next (Choudhury and Hahne,
-    /// "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998). The reply that reaches the
-    /// limit may exceed it.
-    fn has_capacity(&self, map: &TtlMap) -> bool {
-        let limit = IDEMPOTENCY_BYTES_MIN.max(map.bytes() / IDEMPOTENCY_SHARE_DIVISOR);
-        let owner = self.reply_key.namespace();
-        let own = map.keyspace.namespace_usage(owner).bytes;
-        let others = map.keyspace.idempotency_bytes().filter(|(other, _)| *other != owner);
-        // One huge reply must not use up the share of the others.
-        let others: u64 = others.map(|(_, bytes)| bytes.min(limit / 2)).sum();
-        // Without authentication, all clients are one owner.
-        let reserved = if owner == IDEMPOTENCY_RECORDS { 0 } else { own };
-        own < IDEMPOTENCY_OWNER_BYTES_MIN || own + others + reserved <= limit
+    fn uses_reserve(&self, map: &TtlMap) -> bool {
+        match &self.branch.then[..] {
+            [Command::AcquireLock(lock)] => lock.is_renewal(map),
+            _ => self.only_deletes(),
+        }
     }
 
-    /// Returns the command that stores `reply`, the reply of the branch at `now_ms`, or `None` if it has
-    /// applied nothing.
-    pub fn record_of(&self, reply: &Reply, now_ms: u64) -> Option<Set> {
-        let Reply::Branched { replies, .. } = reply else { return None };
-        if replies.iter().all(|reply| matches!(reply, Reply::Rejected(_))) || mutant!(SkipDeduplication) {
-            return None;
+    /// Checks the fence, and applies the branch.
+    fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        if let Some(fence) = &self.fence {
+            let found = map.admit_string(KeyLocation::of(&fence.lock), Condition::None)?;
+            let lock = found.as_ref().map(LockValue::of).transpose()?;
+            fence.check(lock.map(|lock| lock.fence))?;
         }
-        let mut stored = Vec::new();
-        put_u64(&mut stored, (self.request_digest >> 64) as u64);
-        put_u64(&mut stored, self.request_digest as u64);
-        put_reply(&mut stored, &reply.clone().shifted(-(now_ms as i64)));
-        Some(Set {
-            key: self.reply_key.clone(),
-            value: stored.into(),
-            content: Content::Octets,
-            expiry: Expiry::AfterMs(IDEMPOTENCY_TTL_MS),
-            condition: Condition::None,
-        })
+
+        self.branch.apply(map)
+    }
+
+    /// Returns whether the client's request ends with this result, so that it must be stored.
+    fn is_final(&self, result: &Reply) -> bool {
+        let is_transient = |reply: &Reply| match reply {
+            Reply::Rejected(rejection) => rejection.is_transient(),
+            Reply::Found(_) => self.waits_for_lock,
+            _ => false,
+        };
+        match result {
+            Reply::Branched { replies, .. } => replies.is_empty() || !replies.iter().all(is_transient),
+            other => !is_transient(other),
+        }
     }
 }
 
@@ -89,96 +84,118 @@ impl ReplicatedCommand for Idempotent {
     const NAME: &str = "idempotent";
     const KEYED: bool = false;
 
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [self.fence.as_ref().map(|fence| (&fence.lock, Access::Reads)), None]
+    }
+
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        // A request whose keys span groups stores its reply in a transaction.
-        if map.txns.is_locked(&self.reply_key) {
-            return Err(Rejection::Locked);
+        if let Some(stored) = self.request.replay(map)? {
+            return Ok(stored);
         }
-        if let Some(found) = map.admit(KeyLocation::of(&self.reply_key), Condition::None)? {
-            let stored_len = found.uncompressed_len() as usize;
-            let reply = self.stored_reply(&found)?;
-            map.budget.charge(stored_len)?;
-            return Ok(reply);
+
+        self.request.admit(self.uses_reserve(map), map)?;
+        if let Some(earlier) = &self.follows
+            && map.admit(KeyLocation::of(earlier), Condition::None)?.is_none()
+        {
+            return Err(Rejection::EarlierWriteNotStored);
         }
-        if !self.has_capacity(map) {
-            return Err(Rejection::TooMany);
+
+        let result = self.execute(map).unwrap_or_else(Reply::Rejected);
+        if !self.is_final(&result) {
+            return Ok(result);
         }
-        let result = self.branch.apply(map)?;
-        if let Some(record) = self.record_of(&result, map.time_ms()) {
-            // The branch has been applied, so a failure to store the reply must not reject the request.
-            let _ = record.apply(map);
-        }
-        Ok(result)
+        Ok(self.request.store(map.time_ms(), result, map))
     }
 }
 
 impl CommandCodec for Idempotent {
     fn put(&self, out: &mut Vec<u8>) {
-        put_value(out, &(&self.reply_key, self.request_digest));
+        put_value(out, &(&self.request, &self.fence, &self.follows, self.waits_for_lock));
         self.branch.put(out);
     }
 
     fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (reply_key, request_digest) = input.value()?;
-        Ok(Self { reply_key, request_digest, branch: Branch::read(input)? })
+        let (request, fence, follows, waits_for_lock) = input.value()?;
+        Ok(Self { request, fence, follows, waits_for_lock, branch: Branch::read(input)? })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
+/// Store the result of an idempotent request whose keys are in several groups.
+///
+/// This is the last command of the transaction's share in the record's group, which is prepared after all
+/// others. The record thus commits with the writes, and has the versions that the keys really get. If the
+/// request already has a record, the share is rejected with [`Rejection::VersionMismatch`].
+///
+/// The reply is [`Reply::Stored`], or [`Reply::Done`] if only a marker was stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoreResult {
+    /// The identity of the request.
+    pub request: Box<IdempotentRequest>,
+    /// See [`Idempotent::only_deletes`].
+    pub uses_reserve: bool,
+    /// The result without the replies of this share. See [`super::IdempotencyRecord::result`].
+    pub result: Box<Reply>,
+    /// The time from which the times in `result` count, in ms, or `None` for this group's time.
+    pub time_ms: Option<u64>,
+    /// Where the replies to the other commands of this share belong in `result`, in ascending order.
+    pub positions: Vec<usize>,
+}
 
-    use super::*;
-    use crate::command::arbitrary::packed;
-    use crate::command::{Command, Expiry, Incr, Set};
-    use crate::map::Lookup;
-
-    fn idempotent(request: u128, then: Vec<Command>) -> Command {
-        let reply_key = Key::new(0, b"k").unwrap().idempotency_record(0, b"id");
-        let branch = Branch { compared: Vec::new(), then, otherwise: Vec::new() };
-        Command::Idempotent(Idempotent { reply_key, request_digest: request, branch })
+impl StoreResult {
+    /// Checks that the transaction may run, before it changes anything.
+    pub(super) fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
+        if self.request.find(map)?.is_some() {
+            return Err(Rejection::VersionMismatch { current: None });
+        }
+        self.request.admit(self.uses_reserve, map)
     }
 
-    fn incr(condition: Condition) -> Command {
-        Command::Incr(Incr { key: Key::new(0, b"k").unwrap(), by: 1, init: Some(0), ttl_ms: None, condition })
+    /// Returns the command that stores the whole result, given the replies of its share at `now_ms`.
+    pub(super) fn completed(&self, own: &[Reply], now_ms: u64) -> Command {
+        let mut completed = Self { positions: Vec::new(), ..self.clone() };
+
+        if let Reply::Branched { replies, .. } = &mut *completed.result {
+            let by_ms = self.time_ms.unwrap_or(now_ms).wrapping_sub(now_ms).cast_signed();
+            for (&position, reply) in self.positions.iter().zip(own) {
+                replies.insert(position.min(replies.len()), reply.clone().shifted(by_ms));
+            }
+        }
+        Command::StoreResult(completed)
+    }
+}
+
+impl ReplicatedCommand for StoreResult {
+    const TAG: u8 = 42;
+    const NAME: &str = "store-result";
+
+    fn keys(&self) -> [Option<(&Key, Access)>; 2] {
+        [Some((&self.request.record_key, Access::Writes)), None]
     }
 
-    fn apply(map: &mut TtlMap, time_ms: u64, command: &Command) -> Reply {
-        let reply = map.apply(&packed(time_ms, 0, std::slice::from_ref(command))).unwrap().replies.remove(0);
-        assert_eq!(map.validate(), Ok(()));
-        reply
+    fn bytes(&self) -> usize {
+        self.result.data_bytes()
     }
 
-    #[test]
-    fn retry_gets_original_reply() {
-        let mut map = TtlMap::owning_all();
-        let value = Bytes::from_static(b"5");
-        let content = Content::Octets;
-        let key = Key::new(0, b"k").unwrap();
-        let set =
-            Set { key: key.clone(), value, content, expiry: Expiry::AfterMs(50), condition: Condition::None };
-        let both = idempotent(7, vec![Command::Set(set), incr(Condition::None)]);
-        let first = apply(&mut map, 1_000, &both);
-        assert!(matches!(&first, Reply::Branched { succeeded: true, replies } if replies.len() == 2));
-        assert_eq!(apply(&mut map, 1_020, &both), first);
-        assert!(matches!(map.get(&key), Lookup::Hit(found) if found.value == "6"));
-        assert_eq!(
-            apply(&mut map, 1_020, &idempotent(8, vec![])),
-            Reply::Rejected(Rejection::IdempotencyKeyReused)
-        );
-        assert_eq!(apply(&mut map, 1_000 + IDEMPOTENCY_TTL_MS - 1, &both), first);
-        assert_ne!(apply(&mut map, 1_000 + IDEMPOTENCY_TTL_MS, &both), first);
+    fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        map.check_owner(self.request.record_key.slot())?;
+
+        let time_ms = self.time_ms.unwrap_or(map.time_ms());
+        let is_marker = *self.result == Reply::Rejected(Rejection::ResultNotStored);
+        Ok(match self.request.store(time_ms, (*self.result).clone(), map) {
+            stored @ Reply::Stored(_) if !is_marker => stored,
+            _ => Reply::Done,
+        })
+    }
+}
+
+impl CommandCodec for StoreResult {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_value(out, &(&self.request, self.uses_reserve, self.time_ms, &self.positions));
+        put_reply(out, &self.result);
     }
 
-    #[test]
-    fn rejected_request_can_be_retried() {
-        let mut map = TtlMap::owning_all();
-        let request = idempotent(7, vec![incr(Condition::Present)]);
-        let refused = apply(&mut map, 1, &request);
-        assert!(
-            matches!(&refused, Reply::Branched { replies, .. } if matches!(replies[..], [Reply::Rejected(_)]))
-        );
-        apply(&mut map, 2, &incr(Condition::None));
-        assert_ne!(apply(&mut map, 3, &request), refused);
+    fn read(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let (request, uses_reserve, time_ms, positions) = input.value()?;
+        Ok(Self { request, uses_reserve, result: Box::new(reply(input)?), time_ms, positions })
     }
 }

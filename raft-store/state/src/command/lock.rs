@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::LOCK_VALUE_BYTES_MAX;
+use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -45,6 +46,29 @@ impl LockValue {
     }
 }
 
+/// The lock and fencing token that guard a write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    /// The key of the lock.
+    pub lock: Key,
+    /// The fencing token issued with the lock.
+    pub number: u64,
+}
+
+impl Fence {
+    /// Checks the fence against the token with which its lock is held, which is `None` if the lock is free.
+    ///
+    /// # Errors
+    /// [`Rejection::StaleFence`] unless the lock is held with this fence's token.
+    pub fn check(&self, current: Option<u64>) -> Result<(), Rejection> {
+        if current.is_some_and(|current| current == self.number || mutant!(TrustFences)) {
+            Ok(())
+        } else {
+            Err(Rejection::StaleFence { fence: self.number })
+        }
+    }
+}
+
 fn not_a_lock() -> Rejection {
     Rejection::InvalidArgument("the lock's key contains a value that is not a lock".into())
 }
@@ -70,6 +94,16 @@ pub struct AcquireLock {
     pub owner: String,
     /// The time to live from now on, in milliseconds of group time.
     pub ttl_ms: u64,
+}
+
+impl AcquireLock {
+    /// Returns whether the requesting owner already has the lock.
+    pub(super) fn is_renewal(&self, map: &TtlMap) -> bool {
+        let Ok(Some(found)) = map.admit_string(KeyLocation::of(&self.key), Condition::None) else {
+            return false;
+        };
+        LockValue::of(&found).is_ok_and(|current| current.owner == self.owner)
+    }
 }
 
 impl ReplicatedCommand for AcquireLock {

@@ -99,6 +99,9 @@ pub struct AcquireSlots {
     /// The source group's namespace epoch. The command is rejected with [`Rejection::Aborted`] if this group
     /// has another, because the slots would return to older settings, or miss a deletion.
     pub namespace_epoch: u64,
+    /// The source group's [`TtlMap::expired_requests_until_ms`]. Without it, this group would execute a late
+    /// copy of a request whose idempotency record has expired in the source.
+    pub expired_requests_until_ms: u64,
     /// The tombstone versions: for each slot with removed keys, the highest version among them.
     pub removed: Vec<(Slot, u64)>,
     /// The keys that have changed since they were copied.
@@ -129,7 +132,7 @@ impl ReplicatedCommand for AcquireSlots {
 impl CommandCodec for AcquireSlots {
     fn put(&self, out: &mut Vec<u8>) {
         put_value(out, &(self.id, self.start_ms, self.from, &self.slots, self.version, &self.removed));
-        put_value(out, &self.namespace_epoch);
+        put_value(out, &(self.namespace_epoch, self.expired_requests_until_ms));
         put_copied_keys(out, &self.keys);
     }
 
@@ -139,8 +142,19 @@ impl CommandCodec for AcquireSlots {
         if removed.iter().any(|&(slot, _)| slot >= SLOTS) {
             return Err(DecodeError::Invalid("slot"));
         }
-        let namespace_epoch = input.value()?;
-        Ok(Self { id, start_ms, from, slots, version, namespace_epoch, removed, keys: copied_keys(input)? })
+        let (namespace_epoch, expired_requests_until_ms) = input.value()?;
+        let keys = copied_keys(input)?;
+        Ok(Self {
+            id,
+            start_ms,
+            from,
+            slots,
+            version,
+            namespace_epoch,
+            expired_requests_until_ms,
+            removed,
+            keys,
+        })
     }
 }
 

@@ -27,6 +27,7 @@ mod fill;
 mod get;
 mod hyperloglog;
 mod idempotency;
+mod idempotency_record;
 mod if_then_else;
 mod incr;
 mod invalidate;
@@ -76,11 +77,12 @@ pub(crate) use fill::fill_token;
 pub use fill::{Fill, RenewFillLease};
 pub use get::Get;
 pub use hyperloglog::{PfAdd, PfMerge};
-pub use idempotency::Idempotent;
+pub use idempotency::{Idempotent, StoreResult};
+pub use idempotency_record::{IdempotencyRecord, IdempotentRequest};
 pub use if_then_else::Branch;
 pub use incr::{Incr, IncrFloat};
 pub use invalidate::{ImportInvalidations, Invalidate, Invalidation, PurgeInvalidations};
-pub use lock::{AcquireLock, LockValue, ReleaseLock};
+pub use lock::{AcquireLock, Fence, LockValue, ReleaseLock};
 pub use migration::{AcquireSlots, AssignSlots, CopySlots, Import, ReleaseSlots};
 pub use move_element::{MoveElement, PushCommand};
 pub use move_member::MoveMember;
@@ -204,6 +206,8 @@ commands! {
     PurgeInvalidations,
     /// Execute a request with an idempotency key, and store its reply for retries.
     Idempotent,
+    /// Store the result of a cross-group transaction that has an idempotency key.
+    StoreResult,
     /// Acquire or renew a distributed lock.
     AcquireLock,
     /// Release a distributed lock.

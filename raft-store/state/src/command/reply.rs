@@ -51,6 +51,9 @@ pub enum Reply {
     Reassigned(u64),
     /// The encoded [`Replies`] of a proposal that was applied earlier, or the result of a delegated one.
     Recovered(Bytes),
+    /// The encoded [`IdempotencyRecord`](super::IdempotencyRecord) of an idempotent request, which was
+    /// executed now or earlier.
+    Stored(Bytes),
     /// The result of an import. Expired entries are not counted.
     Imported {
         /// The number of keys written or removed.
@@ -81,7 +84,7 @@ impl Reply {
     pub fn data_bytes(&self) -> usize {
         match self {
             Self::Found(Some(entry)) => entry.uncompressed_bytes(),
-            Self::Collection(encoded) => encoded.len(),
+            Self::Collection(encoded) | Self::Stored(encoded) => encoded.len(),
             Self::Many(replies) | Self::Branched { replies, .. } => {
                 replies.iter().map(Self::data_bytes).sum()
             }
@@ -126,6 +129,7 @@ const COLLECTION: u8 = 10;
 const REASSIGNED: u8 = 11;
 const IMPORTED: u8 = 12;
 const RECOVERED: u8 = 13;
+const STORED: u8 = 14;
 
 /// The replies to one command batch, with the group time at which it was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -153,7 +157,7 @@ impl Replies {
     }
 }
 
-fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
+pub(super) fn decompress_reply(reply: &mut Reply) -> Result<(), DecodeError> {
     match reply {
         Reply::Found(Some(entry)) if matches!(entry.content, Content::Compressed(_)) => {
             **entry = entry.as_ref().clone().decompressed()?;
@@ -231,6 +235,10 @@ pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
             out.push(RECOVERED);
             put_bytes(out, replies);
         }
+        Reply::Stored(record) => {
+            out.push(STORED);
+            put_bytes(out, record);
+        }
         Reply::Reassigned(epoch) => {
             out.push(REASSIGNED);
             put_varint(out, *epoch);
@@ -281,6 +289,7 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
         DECIDED => Reply::Decided(input.bool()?),
         COLLECTION => Reply::Collection(input.bytes()?),
         RECOVERED => Reply::Recovered(input.bytes()?),
+        STORED => Reply::Stored(input.bytes()?),
         REASSIGNED => Reply::Reassigned(input.varint()?),
         IMPORTED => Reply::Imported { written: input.varint()?, skipped: input.varint()? },
         value => return Err(DecodeError::Unknown { what: "reply", value: value.into() }),

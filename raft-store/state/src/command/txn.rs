@@ -8,7 +8,9 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::WORK_BYTES_MAX;
 
 use super::work::TxnWork;
-use super::{Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, TxnId};
+use super::{
+    Command, CommandCodec, Condition, Prepare, Rejection, ReplicatedCommand, Reply, StoreResult, TxnId,
+};
 use crate::map::{KeyLocation, TtlMap};
 
 /// The bits of the flags of an encoded [`Txn`].
@@ -61,10 +63,21 @@ impl Txn {
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
 
+    /// Returns the commands on the clients' keys, and the last command if it stores their result.
+    pub(super) fn split_result(&self) -> (&[Command], Option<&StoreResult>) {
+        match &self.commands[..] {
+            [commands @ .., Command::StoreResult(store)] => (commands, Some(store)),
+            commands => (commands, None),
+        }
+    }
+
     /// Checks the ownership of the keys, the conditions and the work. There is no rollback, so this precedes
     /// all writes.
     pub(super) fn check(&self, map: &TtlMap) -> Result<(), Rejection> {
         self.all_keys().try_for_each(|key| map.check_owner(key.slot()))?;
+        if let (_, Some(store)) = self.split_result() {
+            store.check(map)?;
+        }
         // Otherwise a rename could delete its source without writing its destination.
         for id in self.commands.iter().filter_map(Command::staged_id) {
             map.staged.get(id)?;
@@ -104,9 +117,15 @@ impl ReplicatedCommand for Txn {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         self.check(map)?;
+
+        let (commands, store) = self.split_result();
         let first_event = map.events().recorded().len();
-        let replies = map.apply_nested(&self.commands);
-        map.events().replace_with_carried(first_event, &self.commands);
+        let mut replies = map.apply_nested(commands);
+        map.events().replace_with_carried(first_event, commands);
+
+        if let Some(store) = store {
+            replies.push(store.completed(&replies, map.time_ms()).apply(None, map));
+        }
         Ok(Reply::Many(replies))
     }
 }

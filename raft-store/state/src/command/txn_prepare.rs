@@ -55,8 +55,14 @@ impl Prepare {
 
     /// Runs the commands on one budget.
     fn run_together(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Reply {
-        let replies = self.txn.commands.iter().map(|command| intents.run(command, map)).collect();
-        intents.scratch.events().replace_with_carried(0, &self.txn.commands);
+        let (commands, store) = self.txn.split_result();
+        let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
+        intents.scratch.events().replace_with_carried(0, commands);
+
+        if let Some(store) = store {
+            let store = store.completed(&replies, map.time_ms());
+            replies.push(intents.run(&store, map));
+        }
         Reply::Many(replies)
     }
 

@@ -12,7 +12,7 @@ use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{COMPRESSED_VALUE_BYTES_MAX, VALUE_BYTES_CEILING};
 
-use super::{Branch, Command, CompareAndSet, Content, Set, Txn};
+use super::{Branch, Command, CompareAndSet, Content, Idempotent, Set, Txn};
 
 /// A value is stored compressed only if that saves at least 1/N of its size.
 const MIN_SAVING_DIVISOR: usize = 8;
@@ -69,18 +69,27 @@ impl Command {
                 let commands = all_compressed(&txn.commands, threshold)?;
                 Some(Self::Txn(Txn { watched: txn.watched.clone(), commands, ..*txn }))
             }
-            Self::Branch(Branch { compared, then, otherwise }) => {
-                let compressed = [then, otherwise].map(|commands| all_compressed(commands, threshold));
-                let [new_then, new_otherwise] = compressed;
-                if new_then.is_none() && new_otherwise.is_none() {
-                    return None;
-                }
-                let then = new_then.unwrap_or_else(|| then.clone());
-                let otherwise = new_otherwise.unwrap_or_else(|| otherwise.clone());
-                Some(Self::Branch(Branch { compared: compared.clone(), then, otherwise }))
+            Self::Branch(branch) => branch.compressed(threshold).map(Self::Branch),
+            Self::Idempotent(once) => {
+                let branch = once.branch.compressed(threshold)?;
+                Some(Self::Idempotent(Idempotent { branch, ..once.clone() }))
             }
             _ => None,
         }
+    }
+}
+
+impl Branch {
+    fn compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
+        let then = all_compressed(&self.then, threshold);
+        let otherwise = all_compressed(&self.otherwise, threshold);
+        if then.is_none() && otherwise.is_none() {
+            return None;
+        }
+
+        let then = then.unwrap_or_else(|| self.then.clone());
+        let otherwise = otherwise.unwrap_or_else(|| self.otherwise.clone());
+        Some(Self { compared: self.compared.clone(), then, otherwise })
     }
 }
 

@@ -84,6 +84,9 @@ pub(crate) struct MapHeader {
     pub(crate) expired_total: u64,
     /// The number of keys evicted since the group was created.
     pub(crate) evicted_total: u64,
+    /// The latest time that the request of an expired and removed idempotency record has stated, in ms of
+    /// cluster time. A request that states no later time may be a copy of one that was executed.
+    pub(crate) expired_requests_until_ms: u64,
     /// Epoch of the last slot assignment; 0 before the first.
     pub(crate) epoch: u64,
     pub(crate) owned: SlotSet,
@@ -243,10 +246,9 @@ impl Keyspace {
         self.slots.usage().of(namespace)
     }
 
-    /// Returns the bytes of each owner's idempotency records, with their namespace.
-    pub(crate) fn idempotency_bytes(&self) -> impl Iterator<Item = (NamespaceId, u64)> {
-        let all = self.slots.usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
-        all.map(|(namespace, count)| (namespace, count.bytes))
+    /// Notes that the idempotency records of requests that have stated up to this time may have expired.
+    pub(super) fn raise_expired_requests(&mut self, until_ms: u64) {
+        self.header.expired_requests_until_ms = self.header.expired_requests_until_ms.max(until_ms);
     }
 
     /// Returns the record of a key, even if it has expired.
@@ -492,9 +494,13 @@ impl Keyspace {
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
     }
 
-    /// Keeps the value of a key for [`Self::take_dropped`] if it is large. Call it before the key is removed,
-    /// or written with `replacement`.
+    /// Keeps the value of a key for [`Self::take_dropped`] if it is large, and the stated time of an expired
+    /// idempotency record. Call it before the key is removed, or written with `replacement`.
     fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
+        if at.key.namespace & IDEMPOTENCY_RECORDS != 0 {
+            self.raise_expired_requests(self.expired_requests_until_ms(at));
+        }
+
         // The size of the slot saves most writes the lookup.
         let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
         let found = table.and_then(|table| table.get(at.hash, at.key));

@@ -145,6 +145,7 @@ fn encode(
     }
     incoming.put(&mut out);
     put_varint(&mut out, head.evicted_total);
+    put_varint(&mut out, head.expired_requests_until_ms);
     put_value(&mut out, &*head.namespaces);
     put_invalidated(&mut out, invalidations);
     put_value(&mut out, &(state_chunks, values));
@@ -166,6 +167,7 @@ fn decode(mut input: Decoder) -> Result<(Header, (usize, usize)), DecodeError> {
     let mut head = MapHeader { time_ms, wall_ms, version, expired_total, epoch, ..MapHeader::owning(owned) };
     let incoming = IncomingMigration::read(&mut input)?;
     head.evicted_total = input.varint()?;
+    head.expired_requests_until_ms = input.varint()?;
     head.namespaces = Arc::new(input.value()?);
     let invalidations = invalidated(&mut input)?;
     let counts = input.value()?;

@@ -69,12 +69,12 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
     let mut map = map_of(&[set("k", vec![b'v'])]);
-    assert_eq!(chunks(&map), [[header(1, 1), vec![0; 11]].concat(), entry()]);
+    assert_eq!(chunks(&map), [[header(1, 1), vec![0; 12]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
     assert_eq!(
         chunks(&map),
-        [[header(1, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0\0\0\0\0".to_vec()].concat(), entry()]
+        [[header(1, 3), b"\x01\xcd\x3b\x02\0\0\0\0\0\0\0\0\0\0\0".to_vec()].concat(), entry()]
     );
 }
 

@@ -197,8 +197,8 @@ impl SlotCopier {
         release_slots(followed, to, id).await?;
         // The changed keys must include every deletion of a namespace up to this epoch, so it is read first.
         let namespace_epoch = followed.replica().map().read().namespaces().epochs.latest();
-        // Keys can still expire. Read the changed keys first, so that the removal versions read next cover
-        // any key omitted here.
+        // Keys can still expire. Read the changed keys first, so that the removal versions and the time of
+        // expired requests, which are read next, cover any key or idempotency record omitted here.
         let mut changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
         changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
         let given = followed.released_by(id).ok_or_else(tracking_lost)?;
@@ -406,7 +406,7 @@ impl<'a> Destination<'a> {
         self.copy_large(&large, None).await?;
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
-        let ReleasedSlots { slots, epoch, version, removed, invalidated } = given;
+        let ReleasedSlots { slots, epoch, version, expired_requests_until_ms, removed, invalidated } = given;
         // The source aborts a cut-over that takes too long, so its duration must not grow with the number of
         // batches.
         let mut batches: Vec<Batch> = chunks.into_iter().map(|keys| encoded(self.id, keys)).collect();
@@ -415,8 +415,17 @@ impl<'a> Destination<'a> {
         try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
         let id = self.id;
         let taken = slots.clone();
-        let take =
-            AcquireSlots { id, start_ms: started_ms, from, slots, version, namespace_epoch, removed, keys };
+        let take = AcquireSlots {
+            id,
+            start_ms: started_ms,
+            from,
+            slots,
+            version,
+            namespace_epoch,
+            expired_requests_until_ms,
+            removed,
+            keys,
+        };
         match self.apply(Command::AcquireSlots(take)).await? {
             Reply::Reassigned(taken_in) => Ok(MigratedSlots { slots: taken, epochs: [epoch, taken_in] }),
             _ => Err(Error::internal("unexpected reply to a slot migration step").group(self.group)),

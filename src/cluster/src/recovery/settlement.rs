@@ -142,6 +142,7 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
                 slots,
                 version: recovery.version_floor,
                 namespace_epoch: state.namespaces.epochs.latest(),
+                expired_requests_until_ms: 0,
                 removed: Vec::new(),
                 keys: Vec::new(),
             };

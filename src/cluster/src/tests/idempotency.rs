@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use futures_util::future::join;
-use quorate_api::error::{ErrorKind, Result};
+use quorate_api::error::Result;
 use quorate_api::idempotency::IdempotencyKey;
-use quorate_node::WriteOk;
-use quorate_state::command::{Command, Condition, Incr, Reply, Txn};
+use quorate_node::{Consistency, Read, WriteOk};
+use quorate_state::command::{Command, Condition, Incr, Rejection, Reply, Txn};
+use quorate_state::map::ValuePart;
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
@@ -19,8 +20,9 @@ fn incr(name: &str, by: i64) -> Command {
 }
 
 async fn write_with_key(cluster: &TestCluster, node: u64, name: &str, command: Command) -> Result<WriteOk> {
-    let request = IdempotencyKey { caller: 0, name: name.into(), arguments: None };
-    cluster.at(node).write_idempotent(command, &request, within(LONG)).await
+    let request = IdempotencyKey { caller: 0, name: name.into(), ..Default::default() };
+    let result = cluster.at(node).write_idempotent(command, None, &request, within(LONG)).await?;
+    Ok(result.written)
 }
 
 /// Each request goes to two nodes concurrently and is retried until it succeeds, while slots and leaders
@@ -68,13 +70,12 @@ async fn a_counter_counts_each_request_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn idempotency_key_covers_one_request_in_one_group() {
+async fn idempotency_key_covers_one_request_in_any_groups() {
     let cluster = TestCluster::start().await;
     write_with_key(&cluster, 1, "a", incr("k", 1)).await.unwrap();
-    assert_eq!(
-        write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap_err().kind,
-        ErrorKind::InvalidValue
-    );
+    let reused = write_with_key(&cluster, 2, "a", incr("k", 2)).await.unwrap();
+    assert_eq!(reused.reply, Reply::Rejected(Rejection::IdempotencyKeyReused));
+
     let both = |one, other| Command::Txn(Txn::new(Vec::new(), vec![incr(one, 1), incr(other, 1)]));
     let done = write_with_key(&cluster, 1, "b", both("{k}1", "{k}2")).await.unwrap();
     assert!(matches!(&done.reply, Reply::Many(replies) if replies.len() == 2), "{done:?}");
@@ -83,8 +84,15 @@ async fn idempotency_key_covers_one_request_in_one_group() {
         .map(|n| (format!("k{n}"), format!("k{}", n + 1)))
         .find(|(one, other)| cluster.at(1).spans_groups(&[key(one), key(other)]))
         .unwrap();
-    assert_eq!(
-        write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap_err().kind,
-        ErrorKind::BadRequest
-    );
+    let done = write_with_key(&cluster, 1, "c", both(&one, &other)).await.unwrap();
+    assert_eq!(write_with_key(&cluster, 2, "c", both(&one, &other)).await.unwrap(), done);
+
+    // The stored replies have the versions that the keys really got.
+    let Reply::Many(replies) = done.reply else { panic!("{done:?}") };
+    for (name, reply) in [one, other].iter().zip(replies) {
+        let Reply::Written(written) = reply else { panic!("{reply:?}") };
+        let read = Read::new(key(name), Consistency::Linearizable, ValuePart::Full);
+        let entry = cluster.at(3).read(read, within(LONG)).await.unwrap().entry.unwrap();
+        assert_eq!((entry.version, &entry.value[..]), (written.version, &b"1"[..]));
+    }
 }

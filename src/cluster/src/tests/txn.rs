@@ -352,6 +352,7 @@ async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
         from: 1,
         slots,
         version: 0,
+        expired_requests_until_ms: 0,
         removed: Vec::new(),
         keys: Vec::new(),
     };

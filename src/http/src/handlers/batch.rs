@@ -5,6 +5,9 @@
 //! operations of each group are split into runs of only reads or only writes, which execute sequentially.
 //! (With `consistency=local`, a replica may not have applied the previous run yet.) An invalid operation gets
 //! its own 400 and does not affect the others. A malformed body is rejected before anything executes.
+//!
+//! With an `Idempotency-Key`, each write has its own record. A repetition executes the reads again, and the
+//! writes that have no record.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -13,8 +16,10 @@ use std::pin::pin;
 use axum::extract::State;
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_auth::{Caller, KeyAccess};
-use quorate_node::{NameResolution, Read, WriteOk};
+use quorate_node::{BatchWrite, IdempotentOk, NameResolution, Read, WriteOk};
+use quorate_primitives::key::Key;
 use quorate_runtime::task_supervision::YieldBudget;
 use quorate_state::command::{Command, Condition};
 use quorate_state::map::{Entry, ValuePart};
@@ -23,6 +28,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::Instant;
 
 use crate::extract::{DataRequest, RequestBody};
+use crate::idempotency::Idempotency;
 use crate::key_request::resolve_key;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiResult, Problem, bad_request};
@@ -32,7 +38,7 @@ use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, VALUES};
 use crate::route::{Route, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
-use crate::{AppState, request_body, response};
+use crate::{AppState, idempotency, request_body, response};
 
 const NAMESPACE_DEFAULT: &str = "default";
 
@@ -62,8 +68,42 @@ struct Item<'a> {
     preview: Option<Preview>,
 }
 
-/// The JSON of an operation that a group has executed, or the reason why none has.
-type ItemResult = Result<Box<RawValue>>;
+/// The result of an operation of a batch that has an idempotency key.
+#[derive(Serialize)]
+struct MarkedItem<T> {
+    #[serde(flatten)]
+    item: T,
+    /// Whether every repetition of the batch gets this result.
+    stored: bool,
+}
+
+/// What the operations of one batch have in common.
+#[derive(Clone, Copy)]
+struct Batch<'a> {
+    app: &'a AppState,
+    caller: &'a Caller,
+    query: &'a Query,
+    idempotency_key: Option<&'a IdempotencyKey>,
+    deadline: Instant,
+}
+
+/// An operation, and its place in the batch.
+struct Placed {
+    operation: Result<BatchOperation>,
+    position: usize,
+    /// With an idempotency key, the position of the previous write to the same key.
+    follows: Option<usize>,
+}
+
+/// The result of an operation that a group has executed.
+struct Executed {
+    json: Box<RawValue>,
+    /// Whether the result is stored, if the operation is a write with an idempotency key.
+    is_stored: Option<bool>,
+}
+
+/// The result of an operation, or the reason why no group has executed it.
+type ItemResult = Result<Executed>;
 
 /// What a preview shows instead of the value.
 #[derive(Serialize)]
@@ -98,24 +138,37 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn batch(State(app): State<AppState>, request: DataRequest, body: RequestBody) -> ApiResult {
+async fn batch(
+    State(app): State<AppState>,
+    request: DataRequest,
+    Idempotency(idempotency_key): Idempotency,
+    body: RequestBody,
+) -> ApiResult {
     let DataRequest { caller, query, deadline } = request;
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
+
     let text = body.json_text(app.value_body_bytes_max()).await?;
-    let batch: BatchBody<'_> = request_body::object(&text)?;
-    if batch.operations.len() > BATCH_OPERATIONS_MAX {
+    let BatchBody { operations } = request_body::object(&text)?;
+    if operations.len() > BATCH_OPERATIONS_MAX {
         let detail = format!("too many operations: the limit is {BATCH_OPERATIONS_MAX} per batch");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
     }
+
+    let batch = Batch {
+        app: &app,
+        caller: &caller,
+        query: &query,
+        idempotency_key: idempotency_key.as_ref(),
+        deadline,
+    };
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
-    let mut pending: Vec<usize> = (0..batch.operations.len()).collect();
+    let mut pending: Vec<usize> = (0..operations.len()).collect();
     // Only the operations that old metadata has made fail are repeated, because the others have taken effect.
     while !pending.is_empty() {
-        let texts = pending.iter().map(|&index| batch.operations[index]).collect();
-        let attempted = resolution.attempt(pin!(parse_and_run(&app, &caller, &query, texts, deadline))).await;
+        let attempted = resolution.attempt(pin!(parse_and_run(batch, &operations, &pending))).await;
         results.extend(pending.iter().copied().zip(attempted));
         pending.retain(|index| results[index].as_ref().is_err_and(NameResolution::may_cause));
         let errors = pending.iter().filter_map(|index| results[index].as_ref().err());
@@ -128,24 +181,79 @@ async fn batch(State(app): State<AppState>, request: DataRequest, body: RequestB
             }
         }
     }
-    let results = results.into_values().map(|result| result.or_else(|error| problem(&error)));
-    json(&Results { results: results.collect::<Result<_>>()? })
+
+    respond(results.into_values().collect(), batch.idempotency_key)
 }
 
-async fn parse_and_run(
-    app: &AppState,
-    caller: &Caller,
-    query: &Query,
-    texts: Vec<&RawValue>,
-    deadline: Instant,
-) -> Vec<ItemResult> {
-    let mut operations = Vec::with_capacity(texts.len());
+/// Builds the response. It is stored as a whole if it has writes, and the results of all of them are stored.
+fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -> ApiResult {
+    let is_stored = |result: &ItemResult| result.as_ref().map_or(Some(false), |executed| executed.is_stored);
+    let has_stored = results.iter().any(|result| is_stored(result) == Some(true));
+    let has_unstored = results.iter().any(|result| is_stored(result) == Some(false));
+
+    // A batch that has nothing to replay is refused like one without an idempotency key.
+    if let Some(refusal) = idempotency_key.and_then(|key| key.refusal.as_ref()).filter(|_| !has_stored) {
+        return Err(refusal.clone().into());
+    }
+
+    let mut items = Vec::with_capacity(results.len());
+    for result in results {
+        items.push(match result {
+            Ok(executed) => executed.json,
+            Err(error) if idempotency_key.is_some() => {
+                to_raw_json(&MarkedItem { item: Problem::from_error(&error, None), stored: false })?
+            }
+            Err(error) => problem(&error)?,
+        });
+    }
+    idempotency::marked(json(&Results { results: items }), has_stored && !has_unstored)
+}
+
+/// Executes the operations at the `pending` positions.
+async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize]) -> Vec<ItemResult> {
+    let mut operations = Vec::with_capacity(pending.len());
+    let mut last_writes = BTreeMap::new();
     let mut budget = YieldBudget::start();
-    for text in texts {
-        operations.push(parse(app, caller, query, text));
+
+    for (position, text) in texts.iter().enumerate() {
+        let is_pending = pending.binary_search(&position).is_ok();
+        if !is_pending && batch.idempotency_key.is_none() {
+            continue;
+        }
+
+        let operation = parse(batch.app, batch.caller, batch.query, text);
+        let mut follows = None;
+        if batch.idempotency_key.is_some()
+            && let Some(key) = written_key(batch.app, text, &operation)
+        {
+            follows = last_writes.insert(key, position);
+        }
+
+        if is_pending {
+            operations.push(Placed { operation, position, follows });
+        }
         budget.yield_if_exhausted().await;
     }
-    run_all(app, operations, deadline).await
+    run_all(batch, &operations).await
+}
+
+/// Returns the key that an operation writes, now or in a repetition of the batch.
+fn written_key(app: &AppState, text: &RawValue, operation: &Result<BatchOperation>) -> Option<Key> {
+    match operation {
+        Ok(BatchOperation::Write(target, _)) => Some(target.key.clone()),
+        // Permissions and limits can change, and can differ between nodes. A malformed operation stays so.
+        Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::TooLarge) => {
+            let fields = OperationFields::parse(text.get().as_bytes()).ok()?;
+            let target = resolve_key_fields(
+                app,
+                fields.ns.as_deref(),
+                fields.key.as_deref(),
+                fields.key_b64.as_deref(),
+            );
+            target.ok().filter(|_| fields.op.as_deref() != Some("get")).map(|target| target.key)
+        }
+        _ => None,
+    }
 }
 
 pub(crate) fn parse(
@@ -205,60 +313,64 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
 
 /// Executes a batch, and returns the results in its order. The groups run concurrently, because a run that
 /// waits for an unavailable group would use up the time of the following ones.
-async fn run_all(
-    app: &AppState,
-    operations: Vec<Result<BatchOperation>>,
-    deadline: Instant,
-) -> Vec<ItemResult> {
+async fn run_all(batch: Batch<'_>, operations: &[Placed]) -> Vec<ItemResult> {
     // A single run is divided among the groups anyway, and has one budget for its values.
     let is_one_run = operations.windows(2).all(|pair| kind_of(&pair[0]) == kind_of(&pair[1]));
     // With two versions of the slot table, the operations on one key could get different groups.
-    let metadata = app.node.requests().router.metadata().filter(|_| !is_one_run);
-    let mut by_group: BTreeMap<_, (Vec<usize>, Vec<_>)> = BTreeMap::new();
-    for (index, operation) in operations.iter().enumerate() {
-        let group = match (operation, &metadata) {
+    let metadata = batch.app.node.requests().router.metadata().filter(|_| !is_one_run);
+
+    let mut by_group: BTreeMap<_, Vec<&Placed>> = BTreeMap::new();
+    for placed in operations {
+        let group = match (&placed.operation, &metadata) {
             (Ok(BatchOperation::Read(target, _) | BatchOperation::Write(target, _)), Some(metadata)) => {
                 metadata.group_of(target.key.slot())
             }
             _ => None,
         };
-        let (indexes, own) = by_group.entry(group).or_default();
-        indexes.push(index);
-        own.push(operation);
+        by_group.entry(group).or_default().push(placed);
     }
-    let results = join_all(by_group.values().map(|(_, own)| run_in_order(app, own, deadline))).await;
-    let indexes = by_group.values().flat_map(|(indexes, _)| indexes);
-    let mut results: Vec<_> = indexes.zip(results.into_iter().flatten()).collect();
-    results.sort_by_key(|(index, _)| **index);
+
+    let results = join_all(by_group.values().map(|own| run_in_order(batch, own))).await;
+    let mut results: Vec<_> = by_group.values().flatten().zip(results.into_iter().flatten()).collect();
+    results.sort_by_key(|(placed, _)| placed.position);
     results.into_iter().map(|(_, result)| result).collect()
 }
 
-fn kind_of(operation: &Result<BatchOperation>) -> Option<Discriminant<BatchOperation>> {
-    operation.as_ref().ok().map(discriminant)
+fn kind_of(placed: &Placed) -> Option<Discriminant<BatchOperation>> {
+    placed.operation.as_ref().ok().map(discriminant)
 }
 
 /// Executes consecutive operations of one kind together. Returns their results in order.
-async fn run_in_order(
-    app: &AppState,
-    operations: &[&Result<BatchOperation>],
-    deadline: Instant,
-) -> Vec<ItemResult> {
+async fn run_in_order(batch: Batch<'_>, operations: &[&Placed]) -> Vec<ItemResult> {
+    let refusal = batch.idempotency_key.and_then(|key| key.refusal.as_ref());
     let mut results = Vec::with_capacity(operations.len());
+
     for run in operations.chunk_by(|a, b| kind_of(a) == kind_of(b)) {
         let mut reads = Vec::new();
         let mut writes = Vec::new();
-        for &operation in run {
-            match operation {
-                Ok(BatchOperation::Read(target, read)) => reads.push((target, read.clone())),
-                Ok(BatchOperation::Write(target, command)) => writes.push((target, command.clone())),
-                Err(error) => results.push(Err(error.clone())),
+        for &Placed { operation, position, follows } in run {
+            match (operation, refusal) {
+                (Ok(BatchOperation::Read(..)), Some(refusal)) => {
+                    results.push(Err(refusal.clone().without_outcome()))
+                }
+                (Ok(BatchOperation::Read(target, read)), None) => reads.push((target, read.clone())),
+                (Ok(BatchOperation::Write(target, command)), _) => {
+                    writes.push((
+                        target,
+                        BatchWrite { command: command.clone(), position: *position, follows: *follows },
+                    ));
+                }
+                (Err(error), _) => results.push(Err(error.clone())),
             }
         }
+
         if !reads.is_empty() {
-            execute_reads(app, reads, deadline, &mut results).await;
+            execute_reads(batch.app, reads, batch.deadline, &mut results).await;
         }
-        if !writes.is_empty() {
-            execute_writes(app, writes, deadline, &mut results).await;
+        match batch.idempotency_key {
+            _ if writes.is_empty() => {}
+            Some(key) => execute_idempotent_writes(batch, writes, key, &mut results).await,
+            None => execute_writes(batch.app, writes, batch.deadline, &mut results).await,
         }
     }
     results
@@ -275,7 +387,7 @@ async fn execute_reads(
     let found = app.node.read_many(reads, deadline).await;
     let mut budget = YieldBudget::start();
     for (target, found) in targets.into_iter().zip(found) {
-        results.push(match found {
+        let item = match found {
             Ok(mut found) if is_preview => {
                 let preview = found.entry.as_mut().map(|entry| Preview {
                     size: entry.len,
@@ -291,24 +403,60 @@ async fn execute_reads(
             }
             Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
             Err(error) => Err(error.without_outcome()),
-        });
+        };
+        results.push(item.map(|json| Executed { json, is_stored: None }));
         budget.yield_if_exhausted().await;
     }
 }
 
 async fn execute_writes(
     app: &AppState,
-    run: Vec<(&NamespacedKey, Command)>,
+    run: Vec<(&NamespacedKey, BatchWrite)>,
     deadline: Instant,
     results: &mut Vec<ItemResult>,
 ) {
-    let (targets, commands): (Vec<_>, Vec<_>) = run.into_iter().unzip();
+    let (targets, commands): (Vec<_>, Vec<_>) =
+        run.into_iter().map(|(target, write)| (target, write.command)).unzip();
     let result = app.node.write_many(&commands, deadline).await;
+
     let mut budget = YieldBudget::start();
     for ((target, command), result) in targets.into_iter().zip(&commands).zip(result) {
-        results.push(result.and_then(|written| write_item(target, command, &written)));
+        let item = result.and_then(|written| write_item(target, command, &written));
+        results.push(item.map(|json| Executed { json, is_stored: None }));
         budget.yield_if_exhausted().await;
     }
+}
+
+async fn execute_idempotent_writes(
+    batch: Batch<'_>,
+    run: Vec<(&NamespacedKey, BatchWrite)>,
+    key: &IdempotencyKey,
+    results: &mut Vec<ItemResult>,
+) {
+    let writes = run.iter().map(|(_, write)| write.clone()).collect();
+    let written = batch.app.node.write_many_idempotent(writes, key, batch.deadline).await;
+
+    let mut budget = YieldBudget::start();
+    for ((target, write), result) in run.iter().zip(written) {
+        results.push(result.and_then(|result| marked_item(target, &write.command, &result)));
+        budget.yield_if_exhausted().await;
+    }
+}
+
+/// Like [`write_item`], and says whether the result is stored.
+fn marked_item(target: &NamespacedKey, command: &Command, result: &IdempotentOk) -> ItemResult {
+    let stored = result.is_stored;
+    let json = match response::from_write(target, command, &result.written) {
+        Ok(KeyResponse { status, body }) => {
+            let meta = ResponseMeta::from_write(&result.written);
+            to_raw_json(&MarkedItem {
+                item: Item { status: status.as_u16(), meta, body, preview: None },
+                stored,
+            })
+        }
+        Err(error) => to_raw_json(&MarkedItem { item: Problem::from_error(&error, None), stored }),
+    };
+    Ok(Executed { json: json?, is_stored: Some(stored) })
 }
 
 /// Returns the result of a successful read. `entry` is `None` if the key does not exist.

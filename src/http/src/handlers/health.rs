@@ -35,7 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
                       disk is writable.",
             )
             .params(&[&VERBOSE])
-            .response(200, "The node is ready", &[], &[text, checks])
+            .response(200, "The node is ready", &[&crate::route::headers::CLUSTER_TIME], &[text, checks])
             .response(503, "The node is not ready", &[], &[checks])
             .errors(&[ErrorKind::BadRequest, ErrorKind::NotReady]),
     ]
@@ -52,11 +52,14 @@ async fn readyz(State(app): State<AppState>, Admitted { caller, query, .. }: Adm
         Some(caller) => caller.check_right(Right::Admin).or_else(|_| caller.check_right(Right::Metrics)),
         None => Err(Denied::Missing),
     };
-    match (verbose, may_see) {
-        (true, Err(error)) => Err(error.into()),
-        (false, Err(_)) => readiness(false, &without_details(app.node.status().ready())),
-        (_, Ok(())) => readiness(verbose, &app.node.status().ready()),
-    }
+
+    let mut response = match (verbose, may_see) {
+        (true, Err(error)) => return Err(error.into()),
+        (false, Err(_)) => readiness(false, &without_details(app.node.status().ready()))?,
+        (_, Ok(())) => readiness(verbose, &app.node.status().ready())?,
+    };
+    crate::idempotency::add_cluster_time(&app.node, &mut response);
+    Ok(response)
 }
 
 /// Hides the individual checks from unauthorised callers, which learn only whether the node is ready.

@@ -5,24 +5,27 @@ use axum::http::Method;
 use axum::http::request::Parts;
 use quorate_api::error::Error;
 use quorate_api::error::ErrorKind::{
-    BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, UnknownNamespace,
+    BadKey, DiskFull, InvalidValue, Locked, Miss, QuotaExceeded, StaleFence, UnknownNamespace,
 };
 use quorate_auth::KeyAccess;
 use quorate_node::errors::invalid_value;
-use quorate_node::{LockAcquisition, LockInfo, LockResult, lock_key};
+use quorate_node::{Fence, IdempotentOk, LockAcquisition, LockInfo, LockResult, lock_key, was_released};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{LOCK_OWNER_BYTES_MAX, TTL_MS_MAX};
+use quorate_state::command::{AcquireLock, Command, ReleaseLock};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::AppState;
 use crate::extract::{DataRequest, JsonBody, segment};
+use crate::idempotency::{Idempotency, marked};
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::json;
 use crate::route::RouteAccess::Keys;
 use crate::route::parameters::{OWNER, WAIT};
 use crate::route::{Input, Route};
+use crate::write_request::non_null;
 
 /// The request body of `PUT /v1/locks/{ns}/{name}`.
 #[derive(Debug, Deserialize)]
@@ -35,6 +38,11 @@ struct LockBody {
     /// The lock's TTL, in milliseconds.
     #[cfg_attr(test, schema(minimum = 1, maximum = 3_153_600_000_000_u64))]
     ttl_ms: u64,
+    /// The fencing token with which the owner holds the lock. With it, the request only renews that lock: it
+    /// never acquires and never waits, and fails with `stale-fence` if the lock was lost.
+    #[serde(default, deserialize_with = "non_null")]
+    #[cfg_attr(test, schema(nullable = false))]
+    fence: Option<u64>,
 }
 
 /// An acquired lock.
@@ -115,7 +123,7 @@ pub(super) fn routes() -> Vec<Route> {
             .params(&[&WAIT])
             .example(r#"{"owner": "worker-1", "ttl_ms": 10000}"#)
             .returns::<LockView>("The lock was acquired or renewed")
-            .errors(&[Locked, QuotaExceeded, DiskFull]),
+            .errors(&[Locked, StaleFence, QuotaExceeded, DiskFull]),
         Route::delete(PATH, Keys, delete)
             .named("releaseLock", "Release a lock")
             .params(&[&OWNER])
@@ -133,7 +141,8 @@ async fn get(State(app): State<AppState>, request: LockRequest) -> ApiResult {
 async fn put(
     State(app): State<AppState>,
     request: LockRequest,
-    JsonBody(LockBody { owner, ttl_ms }): JsonBody<LockBody>,
+    Idempotency(idempotency_key): Idempotency,
+    JsonBody(LockBody { owner, ttl_ms, fence }): JsonBody<LockBody>,
 ) -> ApiResult {
     let wait = request.query.wait("wait")?.unwrap_or_default();
     if owner.is_empty() || owner.len() > LOCK_OWNER_BYTES_MAX {
@@ -142,19 +151,58 @@ async fn put(
     if !(1..=TTL_MS_MAX).contains(&ttl_ms) {
         return Err(invalid_value(format!("ttl_ms must be between 1 and {TTL_MS_MAX}")).into());
     }
-    let wait_until = Instant::now() + wait;
-    let acquire = LockAcquisition { key: request.key.clone(), owner, ttl_ms, wait_until };
-    match app.node.locks().acquire(&acquire, request.deadline + wait).await? {
-        LockResult::Acquired(lock) => request.respond(lock),
-        LockResult::Busy(LockInfo { owner, expires_in_ms, .. }) => {
+
+    let key = request.key.clone();
+    let locks = app.node.locks();
+    let (result, is_stored) = if let Some(number) = fence {
+        let fence = Fence { lock: key.clone(), number };
+        let renew = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
+        match &idempotency_key {
+            Some(name) => {
+                lock_result(app.node.write_idempotent(renew, Some(&fence), name, request.deadline).await?)
+            }
+            None => (LockResult::of(locks.write_fenced(vec![renew], &fence, request.deadline).await?), false),
+        }
+    } else {
+        let acquire = LockAcquisition { key, owner, ttl_ms, wait_until: Instant::now() + wait };
+        let deadline = request.deadline + wait;
+        match &idempotency_key {
+            Some(name) => lock_result(locks.acquire_idempotent(&acquire, name, deadline).await?),
+            None => (locks.acquire(&acquire, deadline).await, false),
+        }
+    };
+
+    let response = match result {
+        Ok(LockResult::Acquired(lock)) => request.respond(lock),
+        Ok(LockResult::Busy(LockInfo { owner, expires_in_ms, .. })) => {
             let detail = format!("locked by {owner:?} for another {expires_in_ms} ms, unless renewed");
             Err(Error::not_applied(Locked, detail).into())
         }
-    }
+        Err(error) => Err(error.into()),
+    };
+    marked(response, is_stored)
 }
 
-async fn delete(State(app): State<AppState>, request: LockRequest) -> ApiResult {
+/// Interprets the result of an idempotent acquisition, and returns whether it is stored.
+fn lock_result(result: IdempotentOk) -> (Result<LockResult, Error>, bool) {
+    (LockResult::of(result.written), result.is_stored)
+}
+
+async fn delete(
+    State(app): State<AppState>,
+    request: LockRequest,
+    Idempotency(idempotency_key): Idempotency,
+) -> ApiResult {
     let needed = || bad_request("the owner parameter is required to release a lock");
     let owner = request.query.get("owner").filter(|owner| !owner.is_empty()).ok_or_else(needed)?;
-    json(&Released { released: app.node.locks().release(&request.key, owner, request.deadline).await? })
+    let Some(name) = idempotency_key else {
+        return json(&Released {
+            released: app.node.locks().release(&request.key, owner, request.deadline).await?,
+        });
+    };
+
+    let release = Command::ReleaseLock(ReleaseLock { key: request.key.clone(), owner: owner.to_owned() });
+    let result = app.node.write_idempotent(release, None, &name, request.deadline).await?;
+    let released = was_released(result.written).map_err(ApiError);
+    marked(released.and_then(|released| json(&Released { released })), result.is_stored)
 }

@@ -18,13 +18,14 @@ use serde_json::value::RawValue;
 
 use super::batch::{self, BatchOperation};
 use crate::extract::{DataRequest, RequestBody};
+use crate::idempotency::Idempotency;
 use crate::key_request::parse_fence;
 use crate::limits::BATCH_OPERATIONS_MAX;
 use crate::problem::{ApiError, ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json};
 use crate::route::headers::GROUP_HEADERS;
-use crate::route::parameters::{FENCE, IDEMPOTENCY_KEY};
+use crate::route::parameters::FENCE;
 use crate::route::{Route, RouteAccess};
 use crate::write_request::non_null;
 use crate::{AppState, idempotency, request_body};
@@ -76,11 +77,10 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post("/v1/txn", RouteAccess::Keys, txn)
             .named("txn", "Compare keys, then execute either the `then` or the `else` operations")
             .details(
-                "The transaction is atomic, even across groups. With an Idempotency-Key, all keys must be in \
-                 one group. With X-Quorate-Fence, all keys must be in the namespace of the lock, and a stale token \
-                 prevents both branches. The two headers cannot be combined.",
+                "The transaction is atomic, even across groups. With X-Quorate-Fence, all keys must be in the \
+                 namespace of the lock, and a stale token prevents both branches.",
             )
-            .params(&[&FENCE, &IDEMPOTENCY_KEY])
+            .params(&[&FENCE])
             .json_body("TxnBody", example)
             .json_response(200, "The branch that was executed, and its results", GROUP_HEADERS, "TxnResults")
             .errors(&[BadKey, UnknownNamespace, InvalidValue, QuotaExceeded, DiskFull, StaleFence]),
@@ -90,6 +90,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn txn(
     State(app): State<AppState>,
     request: DataRequest,
+    Idempotency(idempotency_key): Idempotency,
     headers: HeaderMap,
     body: RequestBody,
 ) -> ApiResult {
@@ -105,13 +106,16 @@ async fn txn(
     let command = Command::Branch(command);
     caller.check_command(&command)?;
     let fence = fence_of(&headers, &caller, &command)?;
-    let result = match (fence, idempotency::parse_idempotency_key(&headers, &caller)?, command) {
-        (None, None, command) => app.node.write(command, deadline).await?,
-        (None, Some(name), command) => app.node.write_idempotent(command, &name, deadline).await?,
+
+    let result = match (fence, idempotency_key, command) {
+        (fence, Some(key), command) => {
+            let result = app.node.write_idempotent(command, fence.as_ref(), &key, deadline).await?;
+            return idempotency::marked(respond(result.written, then, otherwise), result.is_stored);
+        }
         (Some(fence), None, Command::Branch(branch)) => {
             app.node.locks().branch_fenced(&branch, &fence, deadline).await?
         }
-        _ => return Err(bad_request("X-Quorate-Fence and Idempotency-Key are mutually exclusive").into()),
+        (_, None, command) => app.node.write(command, deadline).await?,
     };
     respond(result, then, otherwise)
 }

@@ -48,6 +48,18 @@ pub(crate) fn admit(
     Ok(caller)
 }
 
+/// Charges a request for keys to the rate limit of its user.
+pub(crate) fn charge_rate(node: &ClusterNode, caller: Option<&Caller>, access: RouteAccess) -> Result<()> {
+    let (Some(caller), RouteAccess::Keys | RouteAccess::Commands) = (caller, access) else { return Ok(()) };
+
+    if let Err(denied) = node.authenticator().check_rate(caller, clock::boot_ns) {
+        node.authenticator().count(GuardedProtocol::Http, Some(&denied));
+        return Err(denied.into());
+    }
+    node.authenticator().spend(caller, 1, clock::boot_ns);
+    Ok(())
+}
+
 /// Counts an admitted request as allowed, unless its handler has found that a permission is missing.
 pub(crate) fn count(node: &ClusterNode, response: &Response) {
     let error = response.extensions().get::<Error>().filter(|error| error.kind == ErrorKind::Forbidden);
@@ -70,10 +82,6 @@ fn authorize(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result
         RouteAccess::Metrics => caller.check_right(Right::Metrics)?,
         RouteAccess::Keys => caller.check_any_key()?,
         RouteAccess::Commands | RouteAccess::Open | RouteAccess::Health => {}
-    }
-    if matches!(access, RouteAccess::Keys | RouteAccess::Commands) {
-        node.authenticator().check_rate(&caller, clock::boot_ns)?;
-        node.authenticator().spend(&caller, 1, clock::boot_ns);
     }
     Ok(Some(caller))
 }

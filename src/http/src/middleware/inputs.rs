@@ -18,7 +18,8 @@ use crate::route::Route;
 use crate::route::parameters::Location;
 
 /// Headers that browsers, caches and retrying clients add to any read. A full response satisfies them.
-const HARMLESS_ON_READS: [&str; 4] = ["if-none-match", "if-modified-since", "if-range", "idempotency-key"];
+const HARMLESS_ON_READS: [&str; 5] =
+    ["if-none-match", "if-modified-since", "if-range", "idempotency-key", "x-quorate-valid-until-ms"];
 /// Headers whose value is a list, which may be divided among several lines.
 const LISTS: [&str; 2] = ["if-match", "if-none-match"];
 
@@ -44,7 +45,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<()> {
         if !must_be_honoured(name) || (route.method == Method::GET && HARMLESS_ON_READS.contains(&name)) {
             continue;
         }
-        if !accepts_header(route, name) {
+        if !route.accepts_header(name) {
             let accepted = list(route, Location::Header);
             return Err(bad_request(format!(
                 "this endpoint does not support the header {name}; it accepts {accepted}"
@@ -65,7 +66,7 @@ pub(crate) async fn check_empty(route: &Route, body: Body, deadline: Deadline) -
     match request_body::read(body, EMPTY_BODY_BYTES_MAX, deadline).await {
         Ok(text) if matches!(text.trim_ascii(), b"" | b"{}") => Ok(()),
         Err(error) if error.kind != ErrorKind::TooLarge => Err(error),
-        _ if accepts_header(route, "if-match") => Err(bad_request(
+        _ if route.accepts_header("if-match") => Err(bad_request(
             "this endpoint accepts no body; to require a version, send it in the header If-Match",
         )),
         _ => Err(bad_request("this endpoint accepts no body; send the request without one")),
@@ -82,8 +83,11 @@ fn names(route: &Route, location: Location) -> impl Iterator<Item = &'static str
     parameters.map(|parameter| parameter.name)
 }
 
-fn accepts_header(route: &Route, name: &str) -> bool {
-    names(route, Location::Header).any(|accepted| accepted.eq_ignore_ascii_case(name))
+impl Route {
+    /// Returns whether the route declares a request header.
+    pub(crate) fn accepts_header(&self, name: &str) -> bool {
+        names(self, Location::Header).any(|accepted| accepted.eq_ignore_ascii_case(name))
+    }
 }
 
 /// Returns whether ignoring a header could apply a write that the client meant to prevent.

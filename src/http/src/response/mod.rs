@@ -177,6 +177,7 @@ pub(crate) fn from_write<'a>(
         | Reply::Collection(_)
         | Reply::Reassigned(_)
         | Reply::Recovered(_)
+        | Reply::Stored(_)
         | Reply::Imported { .. }
         | Reply::Decided(_) => Err(Error::internal("the store returned an unexpected reply for the write")),
     }

@@ -31,6 +31,12 @@ pub(crate) const TIME: HeaderSpec = always(
     "integer",
     "Group time of the response, in milliseconds. Deadlines use this clock",
 );
+pub(crate) const CLUSTER_TIME: HeaderSpec = sometimes(
+    "X-Quorate-Cluster-Time-Ms",
+    "integer",
+    "The cluster time, as Unix time in milliseconds, from which `X-Quorate-Valid-Until-Ms` is computed. Absent \
+     until the node has heard from the meta group",
+);
 pub(crate) const CONSISTENCY: HeaderSpec =
     always("X-Quorate-Consistency", "string", "The consistency level used: linearizable, lease or local");
 pub(crate) const STALENESS: HeaderSpec = sometimes(

@@ -163,6 +163,7 @@ impl_handler!(a: A);
 impl_handler!(a: A, b: B);
 impl_handler!(a: A, b: B, c: C);
 impl_handler!(a: A, b: B, c: C, d: D);
+impl_handler!(a: A, b: B, c: C, d: D, e: E);
 
 macro_rules! constructors {
     ($($name:ident: $method:ident),*) => {

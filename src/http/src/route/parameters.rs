@@ -146,9 +146,16 @@ pub(crate) const REFRESH: Parameter = query(
 );
 pub(crate) const IDEMPOTENCY_KEY: Parameter = header(
     "Idempotency-Key",
-    "Idempotency key. A retry with the same key within ten minutes is not executed again and gets the \
-     original response",
+    "Idempotency key. All copies of the request with this key take effect at most once, and get the same \
+     stored response. The key is kept for ten minutes, or until `X-Quorate-Valid-Until-Ms`",
     NAME,
+);
+pub(crate) const VALID_UNTIL: Parameter = header(
+    "X-Quorate-Valid-Until-Ms",
+    "With `Idempotency-Key`: the cluster time at which the request stops being valid, as Unix time in \
+     milliseconds. It may be at most ten minutes after `X-Quorate-Cluster-Time-Ms`, and must be the same in \
+     every copy",
+    Number(0, i64::MAX as u64),
 );
 pub(crate) const FILL_TOKEN: Parameter = header(
     "X-Quorate-Fill",

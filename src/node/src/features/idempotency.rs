@@ -1,33 +1,155 @@
-//! Executes idempotent writes, which [`quorate_api::idempotency`] describes.
+//! Executes idempotent writes, and tells the cluster time in which their validity is stated
+//! (`docs/design/idempotency.md`).
 
 use quorate_api::error::{Error, ErrorKind, Result};
-use quorate_api::idempotency::IdempotencyKey;
-use quorate_state::command::Command;
+use quorate_api::idempotency::{IdempotencyKey, ReplyShape, Unwrapped};
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
+use quorate_state::command::{Command, Fence, Idempotent, IdempotentRequest, Rejection};
 use tokio::time::Instant;
 
+use crate::errors::{invalid_value, rejection_error};
+use crate::metadata::META_GROUP;
 use crate::{Node, WriteOk};
 
+/// The result of one copy of an idempotent write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdempotentOk {
+    /// The result of the write. Its reply may be a rejection.
+    pub written: WriteOk,
+    /// Whether the result is stored, so that every copy of the request gets the same one. Otherwise it
+    /// describes only this copy.
+    pub is_stored: bool,
+}
+
+/// One write of an idempotent batch.
+#[derive(Debug, Clone)]
+pub struct BatchWrite {
+    /// The command, which has one key.
+    pub command: Command,
+    /// The index of the write in its batch.
+    pub position: usize,
+    /// The index of the batch's previous write to the same key, if there is one.
+    pub follows: Option<usize>,
+}
+
 impl Node {
-    /// Executes a write, or returns the stored reply if it was already executed with this idempotency key.
+    /// Returns the cluster time in ms, or `None` if this node has not heard from the meta group since it
+    /// started.
+    ///
+    /// This is the group time of the meta group. It begins at the Unix time of the cluster's first leader,
+    /// and then follows the boot clocks, so it never goes back and ignores a step of a wall clock.
+    pub fn cluster_time_ms(&self) -> Option<u64> {
+        self.inner.storage.replicas.get(META_GROUP)?.synchronized_ms()
+    }
+
+    /// Executes a write at most once, or returns its stored result. With a `fence`, the write is executed
+    /// only while that lock is held, and is otherwise rejected with [`Rejection::StaleFence`].
     ///
     /// # Errors
-    /// Besides ordinary write errors, fails if the idempotency key was used for a different write or the keys
-    /// span several groups.
+    /// An error is never stored, and its outcome describes only this copy of the request. Besides those of
+    /// [`Self::write`], there are:
+    /// - `request-expired`, with an unknown outcome, if the stated time has passed and there is no record.
+    /// - `invalid-value` if the stated time is more than ten minutes ahead.
+    /// - `not-ready` if the request states a time, and this node does not know the cluster time.
     pub async fn write_idempotent(
         &self,
         command: Command,
-        request: &IdempotencyKey,
+        fence: Option<&Fence>,
+        key: &IdempotencyKey,
         deadline: Instant,
-    ) -> Result<WriteOk> {
-        let (command, unwrap) = request.wrap(command)?;
-        // Across groups, the stored reply comes from a dry run, whose versions are not those that the keys
-        // get.
-        if self.spans_groups(command.keys()) {
-            let detail = "the keys of an idempotent request must share a {hash tag}";
-            return Err(Error::not_applied(ErrorKind::BadRequest, detail));
-        }
-        let result = self.write(command, deadline).await?;
-        let reply = unwrap(result.reply).map_err(|error| error.group(result.group))?;
-        Ok(WriteOk { reply, ..result })
+    ) -> Result<IdempotentOk> {
+        self.write_wrapped(key.wrap(command, fence, None)?, key, deadline).await
     }
+
+    /// Like [`Self::write_idempotent`] for each write of a batch. A write runs only once the one that it
+    /// follows has a stored result.
+    pub async fn write_many_idempotent(
+        &self,
+        writes: Vec<BatchWrite>,
+        key: &IdempotencyKey,
+        deadline: Instant,
+    ) -> Vec<Result<IdempotentOk>> {
+        let count = writes.len();
+        let mut commands = Vec::with_capacity(count);
+        for BatchWrite { command, position, follows } in writes {
+            let earlier = follows.zip(command.key()).map(|(earlier, own)| key.record_key(own, Some(earlier)));
+            match key.wrap(command, None, Some(position)) {
+                Ok((once, _)) => commands.push(Idempotent { follows: earlier.map(Box::new), ..once }),
+                Err(error) => return vec![Err(error); count],
+            }
+        }
+
+        let results = self.execute_or_replay(commands, key, deadline).await;
+        results.into_iter().map(|result| unwrapped(ReplyShape::Single, result?)).collect()
+    }
+
+    /// Like [`Self::write_idempotent`], for the result of [`IdempotencyKey::wrap`].
+    pub(super) async fn write_wrapped(
+        &self,
+        (once, shape): (Idempotent, ReplyShape),
+        key: &IdempotencyKey,
+        deadline: Instant,
+    ) -> Result<IdempotentOk> {
+        unwrapped(shape, self.execute_or_replay(vec![once], key, deadline).await.swap_remove(0)?)
+    }
+
+    /// Executes the writes of one request. If this copy must not be executed, it only reads their records.
+    async fn execute_or_replay(
+        &self,
+        mut writes: Vec<Idempotent>,
+        key: &IdempotencyKey,
+        deadline: Instant,
+    ) -> Vec<Result<WriteOk>> {
+        let mut refusal = key.refusal.clone();
+        if refusal.is_none() {
+            refusal = writes.iter_mut().try_for_each(|once| self.set_record_terms(&mut once.request)).err();
+        }
+
+        let Some(refusal) = refusal else {
+            let writes: Vec<Command> = writes.into_iter().map(Command::Idempotent).collect();
+            return self.write_many(&writes, deadline).await;
+        };
+
+        let requests: Vec<&IdempotentRequest> = writes.iter().map(|once| &*once.request).collect();
+        let replays = Box::pin(self.inner.requests.reader.read_records(&requests, deadline)).await;
+        replays.into_iter().map(|replay| replay.ok().flatten().ok_or_else(|| refusal.clone())).collect()
+    }
+
+    /// Fills in what an idempotent request needs from its node: the budget, the group, and how long the
+    /// record is kept.
+    ///
+    /// # Errors
+    /// Those that [`Self::write_idempotent`] lists, or `not-ready` if the node has no cluster metadata yet.
+    pub fn set_record_terms(&self, request: &mut IdempotentRequest) -> Result<()> {
+        request.budget_bytes = self.inner.requests.writer.admission.idempotency_budget();
+        request.group = self.group_of(&request.record_key)?;
+
+        let Some(valid_until_ms) = request.valid_until_ms else { return Ok(()) };
+        let Some(now_ms) = self.cluster_time_ms() else {
+            let detail = "this node does not know the cluster time yet; try again, or at another node";
+            return Err(Error::not_applied(ErrorKind::NotReady, detail));
+        };
+
+        request.ttl_ms = valid_until_ms.saturating_sub(now_ms);
+        if request.ttl_ms == 0 {
+            let mut error = rejection_error(&Rejection::RequestExpired, request.group);
+            error.detail +=
+                &format!(" (it was valid until {valid_until_ms}, and the cluster time is {now_ms})");
+            return Err(error);
+        }
+        if request.ttl_ms > IDEMPOTENCY_TTL_MS {
+            return Err(invalid_value(format!(
+                "the request is valid until {valid_until_ms}, which is more than {IDEMPOTENCY_TTL_MS} ms after the \
+                 cluster time of {now_ms}; state an earlier time, in milliseconds"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn unwrapped(shape: ReplyShape, written: WriteOk) -> Result<IdempotentOk> {
+    let Unwrapped { reply, stored_at } =
+        shape.unwrap(written.reply).map_err(|error| error.group(written.group))?;
+    let (group, time_ms) = stored_at.unwrap_or((written.group, written.time_ms));
+    Ok(IdempotentOk { written: WriteOk { group, time_ms, reply }, is_stored: stored_at.is_some() })
 }

@@ -9,20 +9,20 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_api::error::{Error, ErrorKind, Result};
+use quorate_api::idempotency::IdempotencyKey;
 use quorate_config::read_consistency::Consistency;
 use quorate_primitives::key::{Key, NamespaceId};
 use quorate_primitives::limits::TTL_MS_MAX;
-use quorate_primitives::mutant;
 use quorate_state::command::{
-    AcquireLock, Branch, Command, Condition, LockValue, Rejection, ReleaseLock, Reply, Txn,
+    AcquireLock, Branch, Command, Condition, Fence, LockValue, Rejection, ReleaseLock, Reply, Txn,
 };
 use quorate_state::map::ValuePart;
 use quorate_telemetry::trace;
 use tokio::time::{Instant, timeout_at};
 
-use crate::errors::{missing_reply, nothing_written};
+use crate::errors::{missing_reply, nothing_written, rejection_error};
 use crate::limits::WATCH_PROGRESS_DEFAULT;
-use crate::{Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
+use crate::{IdempotentOk, Node, Read, ReadOk, WatchSpec, Watcher, WriteOk};
 
 /// The state of an acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,15 +79,6 @@ impl fmt::Debug for LockWaiter {
     }
 }
 
-/// The lock and fencing token that guard a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fence {
-    /// The key of the lock.
-    pub lock: Key,
-    /// The fencing token issued with the lock.
-    pub number: u64,
-}
-
 /// Returns the key of a lock.
 ///
 /// # Errors
@@ -128,18 +119,36 @@ impl Locks<'_> {
     /// `invalid-value` if the TTL exceeds the namespace's maximum, or if the key contains something other
     /// than a lock. Otherwise as for [`Node::write`]: after an unknown outcome, the owner may hold the lock.
     pub async fn try_acquire(&self, acquire: AcquireLock, deadline: Instant) -> Result<LockResult> {
-        let WriteOk { group, time_ms, reply } =
-            self.node.write(Command::AcquireLock(acquire), deadline).await?;
+        LockResult::of(self.node.write(Command::AcquireLock(acquire), deadline).await?)
+    }
 
-        match reply {
-            Reply::Written(written) => {
-                let value = written.value.unwrap_or_default();
-                LockInfo::parse(&value, written.version, written.deadline, time_ms).map(LockResult::Acquired)
+    /// Like [`Self::acquire`], but at most once for all copies of the request. Only the result with which the
+    /// wait ends is stored. [`LockResult::of`] interprets it.
+    ///
+    /// # Errors
+    /// As for [`Node::write_idempotent`].
+    pub async fn acquire_idempotent(
+        &self,
+        request: &LockAcquisition,
+        idempotency_key: &IdempotencyKey,
+        deadline: Instant,
+    ) -> Result<IdempotentOk> {
+        let LockAcquisition { key, owner, ttl_ms, wait_until } = request.clone();
+        let acquire = Command::AcquireLock(AcquireLock { key, owner, ttl_ms });
+        let (mut once, shape) = idempotency_key.wrap(acquire, None, None)?;
+
+        loop {
+            once.waits_for_lock = Instant::now() < wait_until;
+            let result = self.node.write_wrapped((once.clone(), shape), idempotency_key, deadline).await?;
+            if result.is_stored || !once.waits_for_lock {
+                return Ok(result);
             }
-            Reply::Found(Some(entry)) => {
-                LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms).map(LockResult::Busy)
-            }
-            other => Err(refusal(other).group(group)),
+            let Ok(LockResult::Busy(current)) = LockResult::of(result.written.clone()) else {
+                return Ok(result);
+            };
+
+            let mut waiter = self.waiter(&request.key, current);
+            block_until(wait_until, self.await_release(&mut waiter, deadline)).await?;
         }
     }
 
@@ -186,11 +195,7 @@ impl Locks<'_> {
     /// after an unknown outcome, the lock may have been released.
     pub async fn release(&self, key: &Key, owner: &str, deadline: Instant) -> Result<bool> {
         let release = ReleaseLock { key: key.clone(), owner: owner.to_owned() };
-        let result = self.node.write(Command::ReleaseLock(release), deadline).await?;
-        match result.reply {
-            Reply::Deleted { deleted, .. } => Ok(deleted),
-            other => Err(refusal(other).group(result.group)),
-        }
+        was_released(self.node.write(Command::ReleaseLock(release), deadline).await?)
     }
 
     /// Returns a lock's state, or `None` if it is free.
@@ -251,13 +256,9 @@ impl Locks<'_> {
     /// Checks a fencing token, and returns the condition under which it remains current.
     async fn check_fence(&self, fence: &Fence, deadline: Instant) -> Result<Vec<(Key, Condition)>> {
         let (found, current) = self.read_lock(&fence.lock, deadline).await?;
-        let is_own = |current: &LockInfo| current.fence == fence.number || mutant!(TrustFences);
-        let Some(current) = current.filter(is_own) else {
-            let detail =
-                format!("fencing token {} is stale: the lock has expired or has a new owner", fence.number);
-            return Err(Error::not_applied(ErrorKind::StaleFence, detail).group(found.group));
-        };
-        Ok(current.unchanged(&fence.lock))
+        let checked = fence.check(current.as_ref().map(|current| current.fence));
+        checked.map_err(|stale| rejection_error(&stale, found.group))?;
+        Ok(current.map(|current| current.unchanged(&fence.lock)).unwrap_or_default())
     }
 
     /// Returns whether all comparisons are true, and adds the conditions that preserve this result to
@@ -342,6 +343,38 @@ pub(crate) async fn block_until(until: Instant, wait: impl Future<Output = Resul
     let result = timeout_at(until, wait).await.unwrap_or(Ok(()));
     trace::record(|stats| stats.timings.blocked += blocked_at.elapsed());
     result
+}
+
+impl LockResult {
+    /// Interprets the result of an [`AcquireLock`] command.
+    ///
+    /// # Errors
+    /// If the command was rejected, or the key contains something other than a lock.
+    pub fn of(WriteOk { group, time_ms, reply }: WriteOk) -> Result<Self> {
+        match reply {
+            Reply::Written(written) => {
+                let value = written.value.unwrap_or_default();
+                LockInfo::parse(&value, written.version, written.deadline, time_ms).map(Self::Acquired)
+            }
+            Reply::Found(Some(entry)) => {
+                LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms).map(Self::Busy)
+            }
+            Reply::Rejected(rejection) => Err(rejection_error(&rejection, group)),
+            other => Err(refusal(other).group(group)),
+        }
+    }
+}
+
+/// Interprets the result of a [`ReleaseLock`] command: returns whether its owner had the lock.
+///
+/// # Errors
+/// If the command was rejected, for example because the key contains something other than a lock.
+pub fn was_released(WriteOk { group, reply, .. }: WriteOk) -> Result<bool> {
+    match reply {
+        Reply::Deleted { deleted, .. } => Ok(deleted),
+        Reply::Rejected(rejection) => Err(rejection_error(&rejection, group)),
+        other => Err(refusal(other).group(group)),
+    }
 }
 
 impl LockInfo {

@@ -2,7 +2,7 @@
 
 pub(crate) mod blocked_keys;
 pub(crate) mod fill_leases;
-mod idempotency;
+pub(crate) mod idempotency;
 pub(crate) mod import;
 pub(crate) mod locks;
 pub(crate) mod mirror;

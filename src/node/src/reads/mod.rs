@@ -5,6 +5,7 @@ pub(crate) mod fetch;
 mod group_read;
 mod group_times;
 pub(crate) mod heavy_read;
+mod idempotency;
 pub(crate) mod keyspace;
 mod read;
 mod read_pipeline;

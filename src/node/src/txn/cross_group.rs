@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use futures_util::future::BoxFuture;
 use quorate_api::error::{Error, Result};
 use quorate_config::read_consistency::Consistency;
-use quorate_group::Batch;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
-    Branch, Command, Condition, Idempotent, MoveElement, Rejection, Replies, Reply, Txn,
+    Branch, Command, Condition, Idempotent, LockValue, MoveElement, Rejection, Reply, StoreResult, Txn,
 };
 use quorate_state::map::{DryRun, Entry, ValuePart};
 use tokio::time::Instant;
 
+use super::idempotent::IdempotentTxn;
 use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
 use super::{CommitOptions, Coordinator, Work, not_applied};
 use crate::deadline::Deadline;
@@ -48,35 +48,35 @@ impl Coordinator {
         txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys()))
     }
 
-    /// Returns the stored reply of an idempotent request or its refusal, or `None` if the request may be
-    /// executed.
-    async fn stored_reply(&self, once: &Idempotent, deadline: Instant) -> Result<Option<WriteOk>> {
-        let branch = Branch { compared: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
-        let query =
-            Idempotent { reply_key: once.reply_key.clone(), request_digest: once.request_digest, branch };
-        let group = self.router.group_of(once.reply_key.slot())?;
-        let response =
-            self.writer.write_group(group, Batch::new(&[Command::Idempotent(query)]), deadline).await;
-        let Replies { time_ms, mut replies } = response.map_err(not_applied)?;
-        Ok(match replies.pop() {
-            // The commit waits for the key of the reply, and checks that there is none.
-            None | Some(Reply::Rejected(Rejection::Locked | Rejection::NotOwner)) => None,
-            Some(Reply::Branched { replies, .. }) if replies.is_empty() => None,
-            Some(reply) => Some(WriteOk { group, time_ms, reply }),
-        })
+    /// Returns the branch of a command, if only its conditions need to be evaluated here, because each group
+    /// can execute its own commands.
+    fn divisible_branch<'a>(&self, command: &'a Command) -> Option<&'a Branch> {
+        match command {
+            Command::Branch(branch) => Some(branch),
+            Command::Idempotent(once)
+                if command.nested().all(|nested| self.router.is_one_group(nested.keys())) =>
+            {
+                Some(&once.branch)
+            }
+            _ => None,
+        }
     }
 
     /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are
-    /// unchanged. `fetched` keeps the collections that came from other nodes.
+    /// unchanged. `fetched` keeps the collections that came from other nodes. With `only_compares`, it reads
+    /// only the compared keys and the lock of a fence.
     async fn load_scratch(
         &self,
         command: &Command,
+        only_compares: bool,
         fetched: &mut BTreeMap<Key, Option<Fetched>>,
         optimistic: &mut OptimisticTxn<'_>,
     ) -> Result<(DryRun, Vec<(Key, Condition)>)> {
-        let mut keys: Vec<Key> = match command {
-            Command::Branch(branch) => branch.compared.iter().map(|(key, _)| key.clone()).collect(),
-            other => other.keys().cloned().collect(),
+        let mut keys: Vec<Key> = if only_compares {
+            let compared = command.compared().iter().map(|(key, _)| key);
+            command.own_keys().map(|(key, _)| key).chain(compared).cloned().collect()
+        } else {
+            command.keys().cloned().collect()
         };
         keys.sort_unstable();
         keys.dedup();
@@ -92,8 +92,7 @@ impl Coordinator {
         let mut scratch = optimistic.begin_attempt(found.first().map_or(0, |found| found.time_ms));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
-            let needs_elements =
-                !matches!(command, Command::Branch(_)) && command.overwritten_key() != Some(&key);
+            let needs_elements = !only_compares && command.overwritten_key() != Some(&key);
             let mut unchanged = found.unchanged();
             if let Some(&Entry { version, .. }) = found.entry.as_ref().filter(|entry| entry.is_omitted())
                 && needs_elements
@@ -143,44 +142,124 @@ impl OptimisticWork for DependentWrite<'_> {
         let coordinator = optimistic.coordinator;
         let command = self.command;
         let conflict = || Attempted::Conflict(command.keys().cloned().collect());
-        if let Command::Idempotent(once) = command
-            && let Some(stored) = coordinator.stored_reply(once, optimistic.deadline.at()).await?
+        let once = if let Command::Idempotent(once) = command { Some(once) } else { None };
+
+        if let Some(once) = once
+            && let Some(stored) = coordinator
+                .reader
+                .read_records(&[&once.request], optimistic.deadline.at())
+                .await
+                .swap_remove(0)?
         {
             return Ok(Attempted::Done(stored));
         }
-        let (mut scratch, mut watched) =
-            coordinator.load_scratch(command, &mut self.fetched, optimistic).await?;
-        let (reply, mut commands) = match command {
-            Command::Branch(branch) => choose_branch(&mut scratch, branch),
-            Command::Idempotent(once) => {
-                let reply = scratch.run(&Command::Branch(once.branch.clone()));
-                let mut commands = optimistic.changes_of(&scratch);
-                commands.extend(once.record_of(&reply, scratch.time_ms()).map(Command::Set));
-                watched.push((once.reply_key.clone(), Condition::Absent));
-                (reply, commands)
+
+        let branch = coordinator.divisible_branch(command);
+        let (mut scratch, watched) =
+            coordinator.load_scratch(command, branch.is_some(), &mut self.fetched, optimistic).await?;
+        if let Some(once) = once
+            && let Err(stale) = check_fence(once, &scratch)
+        {
+            return Ok(store_refusal(once, stale, optimistic).await?.map_or_else(conflict, Attempted::Done));
+        }
+
+        let (reply, mut commands) = match (branch, once) {
+            (Some(branch), _) => choose_branch(&mut scratch, branch),
+            (None, Some(once)) => {
+                (scratch.run(&Command::Branch(once.branch.clone())), optimistic.changes_of(&scratch))
             }
-            other => (scratch.run(other), optimistic.changes_of(&scratch)),
+            (None, None) => (scratch.run(command), optimistic.changes_of(&scratch)),
         };
         if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
             self.catch_ups += 1;
             return Ok(if self.catch_ups < CATCH_UP_ROUNDS_MAX { Attempted::Staged } else { conflict() });
         }
-        let is_branch = matches!(command, Command::Branch(_));
+
         let dry_run_epoch = match command {
-            Command::Branch(_) => None,
+            _ if branch.is_some() => None,
             Command::Txn(Txn { dry_run_epoch: Some(earlier), .. }) => Some(*earlier),
             _ => Some(optimistic.namespace_epoch),
         };
         let txn = Txn { dry_run_epoch, ..Txn::new(watched, commands) };
-        let Some(written) = optimistic.commit(Work::Txn(&txn)).await? else { return Ok(conflict()) };
+        let written = match once {
+            Some(once) => {
+                let dry_run_ms = branch.is_none().then(|| scratch.time_ms());
+                commit_with_record(once, &txn, reply.clone(), dry_run_ms, optimistic).await?
+            }
+            None => optimistic.commit(Work::Txn(&txn)).await?,
+        };
+        let Some(written) = written else { return Ok(conflict()) };
+
         let reply = match (written.reply, reply) {
-            (Reply::Many(replies), Reply::Branched { succeeded, .. }) if is_branch => {
+            (Reply::Many(replies), Reply::Branched { succeeded, .. }) if branch.is_some() => {
                 Reply::Branched { succeeded, replies }
             }
             (Reply::Many(_), reply) => reply.shifted(written.time_ms.wrapping_sub(scratch.time_ms()) as i64),
-            (rejected, _) => rejected,
+            (stored_or_rejected, _) => stored_or_rejected,
         };
         Ok(Attempted::Done(WriteOk { reply, ..written }))
+    }
+}
+
+/// Checks the fence of an idempotent request, if it has one, against the lock that was read into `scratch`.
+fn check_fence(once: &Idempotent, scratch: &DryRun) -> Result<(), Rejection> {
+    let Some(fence) = &once.fence else { return Ok(()) };
+    let lock = scratch.entry(&fence.lock, &ValuePart::Full).map(|entry| LockValue::parse(&entry.value));
+    fence.check(lock.transpose()?.map(|lock| lock.fence))
+}
+
+/// Commits the transaction of an idempotent request together with its record. Returns `None` after a
+/// conflict.
+///
+/// With `dry_run_ms`, `result` comes from a dry run at that time. Otherwise it only says which branch was
+/// chosen, and the groups add their replies.
+async fn commit_with_record(
+    once: &Idempotent,
+    txn: &Txn,
+    result: Reply,
+    dry_run_ms: Option<u64>,
+    optimistic: &mut OptimisticTxn<'_>,
+) -> Result<Option<WriteOk>> {
+    let store = StoreResult { time_ms: dry_run_ms, ..record_of(once, result) };
+    let work = IdempotentTxn { txn, store: &store, needs_replies: dry_run_ms.is_none() };
+
+    match optimistic.commit(Work::Idempotent(work)).await? {
+        // A group has refused its whole share because of the size of its data. A later copy must be refused
+        // too.
+        Some(WriteOk {
+            reply: Reply::Rejected(refusal @ (Rejection::TooCostly | Rejection::OverBudget)),
+            ..
+        }) => store_refusal(once, refusal, optimistic).await,
+        written => Ok(written),
+    }
+}
+
+/// Stores the final refusal of an idempotent request. Returns `None` if another copy has stored its result
+/// first.
+async fn store_refusal(
+    once: &Idempotent,
+    refusal: Rejection,
+    optimistic: &mut OptimisticTxn<'_>,
+) -> Result<Option<WriteOk>> {
+    let txn = Txn::new(Vec::new(), Vec::new());
+    let store = record_of(once, Reply::Rejected(refusal.clone()));
+    let work = IdempotentTxn { txn: &txn, store: &store, needs_replies: false };
+
+    let mut written = optimistic.commit(Work::Idempotent(work)).await?;
+    // If the budget is so small that only a marker was stored, the commit has no reply of its own.
+    if let Some(WriteOk { reply: reply @ Reply::Many(_), .. }) = &mut written {
+        *reply = Reply::Rejected(refusal);
+    }
+    Ok(written)
+}
+
+fn record_of(once: &Idempotent, result: Reply) -> StoreResult {
+    StoreResult {
+        request: once.request.clone(),
+        uses_reserve: once.only_deletes(),
+        result: Box::new(result),
+        time_ms: None,
+        positions: Vec::new(),
     }
 }
 

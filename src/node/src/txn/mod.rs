@@ -13,6 +13,7 @@ mod cross_group;
 pub(crate) mod delegation;
 pub(crate) mod expiry_lock;
 mod forward;
+mod idempotent;
 pub(crate) mod latch;
 pub(crate) mod optimistic;
 mod precheck;
@@ -26,6 +27,7 @@ mod votes;
 use std::sync::Arc;
 
 use delegation::Delegation;
+use idempotent::IdempotentTxn;
 pub use prepares::PrepareCounts;
 use prepares::{Locking, Prepares};
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -59,6 +61,8 @@ pub(crate) enum Work<'a> {
     /// Such a transaction without conditions, which shares a round with others. It is rejected if it is too
     /// large.
     Shared(&'a Txn),
+    /// Such a transaction for an idempotent request, whose result commits with it.
+    Idempotent(IdempotentTxn<'a>),
     /// The move of an element to another group.
     Move(&'a MoveElement),
 }
@@ -128,6 +132,7 @@ impl Coordinator {
             let attempt = match work {
                 Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
                 Work::Shared(txn) => self.try_shared(txn, forward_failures, deadline).await,
+                Work::Idempotent(txn) => Box::pin(self.try_idempotent(id, txn, locking, deadline)).await,
                 Work::Move(moved) => self.try_move(id, moved, locking, deadline).await,
             };
             let failure = match attempt {
@@ -141,7 +146,7 @@ impl Coordinator {
                 Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
                 // The groups may be out of order, so waiting for the lock could deadlock. Latches are in
                 // order.
-                Work::Move(_) => true,
+                Work::Idempotent(_) | Work::Move(_) => true,
                 Work::Shared(_) => false,
             };
             forward_failures += u32::from(matches!(failure, Failure::Fenced | Failure::Leaderless(..)));

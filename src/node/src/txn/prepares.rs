@@ -121,6 +121,32 @@ impl<'a> Prepares<'a> {
         self.conclude(votes)
     }
 
+    /// Prepares the other shares in parallel, and then the share of the group `last`, which `last_share`
+    /// builds from their replies.
+    pub(super) async fn commit_with_last(
+        mut self,
+        shares: &Shares,
+        last: GroupId,
+        last_share: impl FnOnce(&BTreeMap<GroupId, Replies>) -> GroupShare,
+    ) -> AttemptResult {
+        let mut votes = Votes { unsent: shares.len(), ..Votes::default() };
+        let others: Vec<(GroupId, &GroupShare)> = shares
+            .iter()
+            .filter(|(group, _)| **group != last)
+            .map(|(&group, share)| (group, share))
+            .collect();
+        self.collect_votes(&others, &mut votes).await;
+
+        if votes.refusal.is_none() && votes.doubt.is_none() {
+            if others.iter().any(|(_, share)| share.is_large()) {
+                self.deadline.renew();
+            }
+            let share = last_share(&votes.prepared);
+            self.collect_votes(&[(last, &share)], &mut votes).await;
+        }
+        self.conclude(votes)
+    }
+
     /// Prepares the removal of an element in group `from`, whose reply determines the share of group `to`.
     pub(super) async fn commit_move(self, moved: &MoveElement, from: GroupId, to: GroupId) -> AttemptResult {
         let mut votes = Votes { unsent: 2, ..Votes::default() };

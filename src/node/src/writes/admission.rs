@@ -17,6 +17,7 @@ use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::IDEMPOTENCY_MEMORY_DIVISOR;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
@@ -267,6 +268,23 @@ impl Admission {
         let others = self.capacities.lock();
         let others = others.iter().map(|(&node, capacity)| (node, storage.memory_max_of(capacity)));
         others.chain([(storage.id, storage.memory_limit())]).collect()
+    }
+
+    /// Returns the memory that the idempotency records of one group may use, in bytes. The groups on a node
+    /// divide its budget equally.
+    pub fn idempotency_budget(&self) -> u64 {
+        let memory_limit = if self.has_smaller_peer.load(Ordering::Relaxed) {
+            self.memory_limits().into_values().min().unwrap_or(0)
+        } else {
+            self.router.storage.memory_limit()
+        };
+        let node_budget = memory_limit / IDEMPOTENCY_MEMORY_DIVISOR;
+
+        let groups_per_node = self.router.metadata.with(|metadata| {
+            let replicas: usize = metadata.groups.values().map(BTreeSet::len).sum();
+            replicas.div_ceil(metadata.nodes.len().max(1))
+        });
+        node_budget / groups_per_node.unwrap_or(1).max(1) as u64
     }
 
     /// Fails with `disk-full` unless a majority of the group's voters has the disk space for a write.

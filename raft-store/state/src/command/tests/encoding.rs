@@ -190,7 +190,7 @@ fn derived_decoders_validate_their_fields() {
         let keys: Vec<Key> = Vec::new();
         decodes(
             AcquireSlots::TAG,
-            (TxnId(1), 1_u64, 1_u32, SlotSet::all(), 1_u64, vec![(slot, 1_u64)], 0_u64, keys),
+            (TxnId(1), 1_u64, 1_u32, SlotSet::all(), 1_u64, vec![(slot, 1_u64)], [0_u64; 2], keys),
         )
     };
     assert!(removed(SLOTS - 1) && !removed(SLOTS));

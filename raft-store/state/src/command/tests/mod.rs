@@ -4,6 +4,7 @@ mod apply_staged;
 mod budget;
 mod cross_group_txn;
 mod encoding;
+mod idempotency;
 mod if_then_else;
 mod namespaces;
 mod prepare_equivalence;

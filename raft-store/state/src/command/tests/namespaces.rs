@@ -66,6 +66,7 @@ fn slots_arrive_only_from_a_group_with_the_same_namespaces() {
             slots: SlotSet::all(),
             version: 0,
             namespace_epoch,
+            expired_requests_until_ms: 0,
             removed: Vec::new(),
             keys: Vec::new(),
         }));

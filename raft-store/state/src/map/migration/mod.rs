@@ -169,7 +169,7 @@ impl IncomingMigration {
         keyspace: &mut Keyspace,
         txns: &mut Transactions,
     ) -> Result<u64, Rejection> {
-        let AcquireSlots { id, start_ms, from, slots, version, namespace_epoch, removed, keys } = command;
+        let AcquireSlots { id, start_ms, from, slots, version, namespace_epoch, removed, keys, .. } = command;
         // Fails if the source has already resolved the migration as aborted and may be serving the slots
         // again.
         txns.check_can_commit(*id, *start_ms, keyspace.time_ms())?;
@@ -181,6 +181,7 @@ impl IncomingMigration {
             return Err(Rejection::Aborted);
         }
         stage_keys(keyspace, keys, locations);
+        keyspace.raise_expired_requests(command.expired_requests_until_ms);
         // Continue above the source's counter, so that the version of a migrated key never decreases.
         let version_floor = *version;
         mutant!(VersionsGoBack => let version_floor = 0);

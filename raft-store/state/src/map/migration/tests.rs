@@ -87,6 +87,7 @@ fn acquire(from: &mut TtlMap) -> Command {
         slots,
         version,
         namespace_epoch: 0,
+        expired_requests_until_ms: 0,
         removed,
         keys,
     })

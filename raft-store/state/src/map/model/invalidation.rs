@@ -1,8 +1,6 @@
 //! Invalidations and idempotent requests in the reference model.
 
-use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::FILL_LEASES;
-use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
 
 use super::*;
 
@@ -57,36 +55,38 @@ impl Model {
         }
     }
 
+    /// The generated requests have no fence, state no time, and never fill the budget.
     pub(super) fn idempotent(&mut self, c: &Idempotent) -> Result<Reply, Rejection> {
-        if !self.owned.contains(c.reply_key.slot()) {
+        let request = &c.request;
+        if !self.owned.contains(request.record_key.slot()) {
             return Err(Rejection::NotOwner);
         }
-        if let Some(known) = self.visible(&c.reply_key) {
-            let mut stored = Decoder::new(known.value.clone());
-            let request = u128::from(stored.u64().unwrap()) << 64 | u128::from(stored.u64().unwrap());
-            let result = reply(&mut stored).unwrap().shifted(known.modified_ms as i64);
-            return if request == c.request_digest {
-                Ok(result)
-            } else {
-                Err(Rejection::IdempotencyKeyReused)
-            };
+        if let Some(known) = self.visible(&request.record_key) {
+            return Ok(request.reply_from(known.value.clone()));
         }
-        let result = self.command(&Command::Branch(c.branch.clone()))?;
-        let Reply::Branched { replies, .. } = &result else { panic!("{result:?}") };
-        if replies.iter().any(|reply| !matches!(reply, Reply::Rejected(_))) {
-            let mut value =
-                [((c.request_digest >> 64) as u64).to_le_bytes(), (c.request_digest as u64).to_le_bytes()]
-                    .concat();
-            put_reply(&mut value, &result.clone().shifted(-(self.time_ms as i64)));
-            let created_ms = self.time_ms;
-            let deadline = Some(self.after(IDEMPOTENCY_TTL_MS));
-            let value = value.into();
-            let content = Content::Octets;
-            let modified_ms = created_ms;
-            let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
-            self.store(&c.reply_key, entry, None)?;
+
+        let result = match self.command(&Command::Branch(c.branch.clone())) {
+            Err(Rejection::NotOwner) => return Err(Rejection::NotOwner),
+            result => result.unwrap_or_else(Reply::Rejected),
+        };
+        let is_transient = |reply: &Reply| matches!(reply, Reply::Rejected(why) if why.is_transient());
+        if matches!(&result, Reply::Branched { replies, .. } if !replies.is_empty() && replies.iter().all(is_transient))
+        {
+            return Ok(result);
         }
-        Ok(result)
+
+        let value = request.encode(self.time_ms, &result);
+        let entry = Entry {
+            value: value.clone(),
+            len: 0,
+            content: Content::Octets,
+            version: 0,
+            deadline: Some(self.after(request.ttl_ms)),
+            created_ms: self.time_ms,
+            modified_ms: self.time_ms,
+        };
+        self.store(&request.record_key, entry, None)?;
+        Ok(Reply::Stored(value))
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use collections::{is_collection, is_of};
 use migration::check_copied;
-use quorate_primitives::key::Key;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
 use txn::ModelTxn;
 
 use super::record::INLINE_VALUE_BYTES_MAX;
@@ -153,7 +153,7 @@ impl Model {
         let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
         for (.., key) in expired.into_iter().take(max) {
             self.remove(&key);
-            self.expired_total += 1;
+            self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
         }
     }
 
@@ -267,6 +267,7 @@ impl Model {
             Command::Idempotent(c) => self.idempotent(c),
             Command::Import(c) => self.import(c),
             Command::Notify(_) => Ok(Reply::Done),
+            Command::StoreResult(_) => unreachable!("the model is never given this command"),
             Command::Recover(_) | Command::Delegated(_) => {
                 unreachable!("the model has no sessions, and is never given this command")
             }
@@ -366,7 +367,7 @@ impl Model {
         let written =
             Written { version: self.version, created, deadline: entry.deadline, value, len: entry.len };
         if self.entries.insert(key.clone(), entry).is_some() && created {
-            self.expired_total += 1;
+            self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
         }
         Ok(Reply::Written(written))
     }

@@ -110,6 +110,7 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
         from: 1,
         slots: slots.clone(),
         version,
+        expired_requests_until_ms: 0,
         removed: Vec::new(),
         keys: Vec::new(),
     };

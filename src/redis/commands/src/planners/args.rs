@@ -203,6 +203,11 @@ pub(super) fn rejected(rejection: &Rejection) -> Value {
         | Rejection::ConditionNotMet
         | Rejection::TooMany
         | Rejection::IdempotencyKeyReused
+        | Rejection::StaleFence { .. }
+        | Rejection::IdempotencyBudgetFull { .. }
+        | Rejection::RequestExpired
+        | Rejection::EarlierWriteNotStored
+        | Rejection::ResultNotStored
         | Rejection::OverBudget
         | Rejection::TooCostly
         | Rejection::InvalidArgument(_) => Value::err(rejection),

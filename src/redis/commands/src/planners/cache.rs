@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_api::idempotency::IdempotencyKey;
+use quorate_api::idempotency::{IdempotencyKey, Unwrapped, idempotency_error};
 use quorate_primitives::Few;
 use quorate_primitives::limits::{IDEMPOTENCY_KEY_BYTES_MAX, TTL_MS_MAX};
 use quorate_state::command::{
@@ -200,14 +200,24 @@ fn once(context: &Context, args: &[Bytes]) -> PlanResult {
     };
     let [command] = commands.into_inner().map_err(|_| unsupported())?;
     let arguments = Some([&[Bytes::from_static(nested.spec.name.as_bytes())], arguments].concat());
-    let request = IdempotencyKey { caller: context.caller, name: name.to_vec(), arguments };
-    let (command, unwrap) = request.wrap(command)?;
-    let builder = WriteReplyBuilder::new(|context, mut applied| {
+    let request =
+        IdempotencyKey { caller: context.caller, name: name.to_vec(), arguments, ..Default::default() };
+    let (once, shape) = request.wrap(command, None, None)?;
+
+    let builder = WriteReplyBuilder::new(move |context, mut applied| {
         let Some(Applied { reply, time_ms }) = applied.pop() else { return unexpected_reply() };
-        match unwrap(reply) {
-            Ok(reply) => builder.build(context, Few::from([Applied { reply, time_ms }])),
-            Err(error) => error.into(),
+        let Unwrapped { reply, stored_at } = match shape.unwrap(reply) {
+            Ok(unwrapped) => unwrapped,
+            Err(error) => return error.into(),
+        };
+
+        if let Reply::Rejected(rejection) = &reply
+            && let Some(error) = idempotency_error(rejection)
+        {
+            return error.into();
         }
+        let time_ms = stored_at.map_or(time_ms, |(_, time_ms)| time_ms);
+        builder.build(context, Few::from([Applied { reply, time_ms }]))
     });
-    Ok(Plan::Write { commands: Few::from([command]), builder })
+    Ok(Plan::Write { commands: Few::from([Command::Idempotent(once)]), builder })
 }

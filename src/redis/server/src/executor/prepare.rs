@@ -277,6 +277,13 @@ impl Executor<'_> {
             route = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
+        // A planner does not know the cluster, on which the terms for an idempotency record depend.
+        if let Ok(Plan::Write { commands, .. }) = &mut planned
+            && let [Command::Idempotent(once)] = &mut commands[..]
+        {
+            node.set_record_terms(&mut once.request)?;
+        }
+
         // Each attempt of a blocked command is planned anew, but its wait must not start again.
         if let Ok(Plan::Wait(plan)) = &mut planned
             && let Some(blocked) = self.session.blocked.take()

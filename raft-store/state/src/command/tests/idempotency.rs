@@ -1,0 +1,230 @@
+//! Copies of idempotent requests: what is stored, and what happens once a record has expired.
+
+use super::*;
+use crate::map::SlotSet;
+
+/// Returns a request that is kept for 100 ms.
+fn request(name: u8, valid_until_ms: Option<u64>) -> Box<IdempotentRequest> {
+    Box::new(IdempotentRequest {
+        record_key: k().idempotency_record(0, &[name]),
+        digest: [name; 16],
+        valid_until_ms,
+        ttl_ms: 100,
+        budget_bytes: 1 << 20,
+        group: 7,
+    })
+}
+
+fn once(request: Box<IdempotentRequest>, command: Command) -> Idempotent {
+    let branch = Branch { compared: Vec::new(), then: vec![command], otherwise: Vec::new() };
+    Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch }
+}
+
+fn counted(name: u8, valid_until_ms: u64) -> Command {
+    Command::Idempotent(once(request(name, Some(valid_until_ms)), incr(1, Some(0))))
+}
+
+fn lock_key() -> Key {
+    Key::lock(0, b"job").unwrap()
+}
+
+fn acquire(owner: &str) -> Command {
+    Command::AcquireLock(AcquireLock { key: lock_key(), owner: owner.to_owned(), ttl_ms: 10_000 })
+}
+
+fn release(owner: &str) -> Command {
+    Command::ReleaseLock(ReleaseLock { key: lock_key(), owner: owner.to_owned() })
+}
+
+fn result_of(reply: &Reply) -> Reply {
+    let Reply::Stored(record) = reply else { panic!("not stored: {reply:?}") };
+    IdempotencyRecord::decode(record.clone()).unwrap().result
+}
+
+fn only(reply: Reply) -> Reply {
+    Reply::Branched { succeeded: true, replies: vec![reply] }
+}
+
+impl Fixture {
+    fn tick(&mut self, ms: u64) {
+        self.0.apply(&arbitrary::packed(self.0.time_ms() + ms, 0, &[])).unwrap();
+    }
+}
+
+#[test]
+fn copy_gets_the_same_record_and_changes_nothing() {
+    let mut fixture = Fixture::new();
+    let first = fixture.run(counted(1, 5_000));
+
+    assert_eq!(fixture.run(counted(1, 5_000)), first);
+    assert_eq!(fixture.entry().value, "1");
+
+    let other = Box::new(IdempotentRequest { digest: [2; 16], ..*request(1, Some(5_000)) });
+    let reused = Command::Idempotent(once(other, incr(1, None)));
+    assert_eq!(fixture.rejected(reused), Rejection::IdempotencyKeyReused);
+}
+
+#[test]
+fn failed_condition_is_stored() {
+    let mut fixture = Fixture::new();
+    fixture.run(set("taken"));
+    let create = set_full("mine", Content::Octets, Expiry::Never, Condition::Absent);
+    let create = Command::Idempotent(once(request(1, None), create));
+
+    let refused = fixture.run(create.clone());
+    assert_eq!(result_of(&refused), only(Reply::Rejected(mismatch(Some(1)))));
+
+    fixture.run(delete(Condition::None));
+    assert_eq!(fixture.run(create), refused);
+    assert_eq!(fixture.0.get(&k()), Lookup::Miss);
+}
+
+#[test]
+fn copy_is_refused_whether_or_not_its_expired_record_is_removed() {
+    let mut fixture = Fixture::new();
+    fixture.run(counted(1, 5_000));
+
+    // The entry in which the record expires removes it only after its commands.
+    let late = arbitrary::packed(fixture.0.time_ms() + 100, 0, &[counted(1, 5_000)]);
+    assert_eq!(fixture.0.apply(&late).unwrap().replies, [Reply::Rejected(Rejection::RequestExpired)]);
+
+    assert_eq!((fixture.0.key_count(), fixture.0.expired_requests_until_ms()), (1, 5_000));
+    assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::RequestExpired);
+    assert_eq!(fixture.entry().value, "1");
+
+    result_of(&fixture.run(counted(2, 5_001)));
+    assert_eq!(fixture.entry().value, "2");
+}
+
+#[test]
+fn expired_record_is_remembered_when_a_new_request_overwrites_it() {
+    let mut fixture = Fixture::new();
+    fixture.run(counted(1, 5_000));
+
+    let reuse = arbitrary::packed(fixture.0.time_ms() + 100, 0, &[counted(1, 9_000)]);
+    fixture.0.apply(&reuse).unwrap();
+    assert_eq!(fixture.0.expired_requests_until_ms(), 5_000);
+}
+
+#[test]
+fn time_of_expired_requests_is_part_of_the_state_and_arrives_with_slots() {
+    let destination = |expired_requests_until_ms| {
+        let id = TxnId(1);
+        let mut fixture = Fixture::new();
+        fixture.run(Command::AssignSlots(AssignSlots { epoch: 9, slots: SlotSet::none() }));
+        fixture.run(Command::CopySlots(CopySlots { id, start: Some(SlotSet::all()), keys: Vec::new() }));
+        fixture.run(Command::AcquireSlots(AcquireSlots {
+            id,
+            start_ms: u64::MAX,
+            from: 2,
+            slots: SlotSet::all(),
+            version: 0,
+            namespace_epoch: 0,
+            expired_requests_until_ms,
+            removed: Vec::new(),
+            keys: Vec::new(),
+        }));
+        fixture
+    };
+
+    // The digest is that of the map's snapshot.
+    assert_ne!(destination(5_000).0.digest(), destination(0).0.digest());
+    assert_eq!(destination(5_000).rejected(counted(1, 5_000)), Rejection::RequestExpired);
+}
+
+#[test]
+fn fenced_write_is_replayed_after_its_lock_is_lost() {
+    let mut fixture = Fixture::new();
+    let fence = Some(Box::new(Fence { lock: lock_key(), number: fixture.written(acquire("a")).version }));
+    let fenced = |name| {
+        Command::Idempotent(Idempotent {
+            fence: fence.clone(),
+            ..once(request(name, None), incr(1, Some(0)))
+        })
+    };
+    let first = fixture.run(fenced(1));
+
+    fixture.run(release("a"));
+    assert_eq!(fixture.run(fenced(1)), first);
+    assert_eq!(result_of(&fixture.run(fenced(2))), Reply::Rejected(Rejection::StaleFence { fence: 1 }));
+    assert_eq!(fixture.entry().value, "1");
+}
+
+#[test]
+fn only_the_last_attempt_stores_that_a_lock_is_busy() {
+    let mut fixture = Fixture::new();
+    fixture.run(acquire("a"));
+    let attempt = |waits_for_lock| {
+        Command::Idempotent(Idempotent { waits_for_lock, ..once(request(1, None), acquire("b")) })
+    };
+
+    assert!(matches!(fixture.run(attempt(true)), Reply::Branched { .. }));
+    let busy = fixture.run(attempt(false));
+    result_of(&busy);
+
+    // A copy that is still waiting must not take the lock after the client was told that it is busy.
+    fixture.run(release("a"));
+    assert_eq!(fixture.run(attempt(true)), busy);
+    assert_eq!(fixture.0.get(&lock_key()), Lookup::Miss);
+}
+
+#[test]
+fn write_of_a_batch_waits_for_the_record_of_the_previous_one() {
+    let mut fixture = Fixture::new();
+    let follows = Some(Box::new(request(1, None).record_key));
+    let second = Command::Idempotent(Idempotent { follows, ..once(request(2, None), set("second")) });
+
+    assert_eq!(fixture.rejected(second.clone()), Rejection::EarlierWriteNotStored);
+    fixture.run(Command::Idempotent(once(request(1, None), set("first"))));
+    fixture.run(second);
+    assert_eq!(fixture.entry().value, "second");
+}
+
+#[test]
+fn large_result_leaves_a_marker() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"x".repeat(request(1, None).record_bytes_max())));
+    let mut take = once(request(1, None), Command::Get(Get::full(k())));
+    take.branch.then.push(delete(Condition::None));
+    assert!(matches!(fixture.run(Command::Idempotent(take.clone())), Reply::Branched { .. }));
+
+    fixture.run(set("new"));
+    let copy = fixture.run(Command::Idempotent(take));
+    assert_eq!(result_of(&copy), Reply::Rejected(Rejection::ResultNotStored));
+    assert_eq!(fixture.entry().value, "new");
+}
+
+/// Prepares an increment, whose reply belongs between two replies of other groups.
+fn prepare_last(id: u128) -> Command {
+    let replies = vec![Reply::Length(0), Reply::Length(2)];
+    let store = StoreResult {
+        request: request(1, Some(5_000)),
+        uses_reserve: false,
+        result: Box::new(Reply::Branched { succeeded: true, replies }),
+        time_ms: Some(50),
+        positions: vec![1],
+    };
+    let txn = Txn::new(Vec::new(), vec![incr(1, Some(0)), Command::StoreResult(store)]);
+    Command::Prepare(Prepare::lock(TxnId(id), txn))
+}
+
+#[test]
+fn record_of_a_cross_group_transaction_commits_and_aborts_with_it() {
+    let mut fixture = Fixture::new();
+    fixture.run(prepare_last(1));
+    assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::Locked);
+    fixture.run(Command::Finish(Finish { id: TxnId(1), commits: false }));
+    assert_eq!(fixture.0.key_count(), 0);
+
+    let Reply::Many(replies) = fixture.run(prepare_last(2)) else { panic!("not prepared") };
+    fixture.run(Command::Finish(Finish { id: TxnId(2), commits: true }));
+    let whole = vec![Reply::Length(0), replies[0].clone(), Reply::Length(2)];
+    assert_eq!(result_of(&replies[1]), Reply::Branched { succeeded: true, replies: whole });
+    assert!(matches!(&replies[0], Reply::Written(written) if written.version == fixture.entry().version));
+
+    assert_eq!(fixture.run(counted(1, 5_000)), replies[1]);
+    assert_eq!(fixture.rejected(prepare_last(3)), mismatch(None));
+
+    fixture.tick(100);
+    assert_eq!(fixture.rejected(prepare_last(4)), Rejection::RequestExpired);
+}

@@ -1,0 +1,98 @@
+//! What a group knows about all of its idempotency records: how much memory they use, and up to which stated
+//! time they may have expired (`docs/design/idempotency.md`).
+
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
+use quorate_primitives::limits::{
+    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
+};
+
+use super::{KeyLocation, Keyspace, TtlMap, Usage};
+use crate::rejection::Rejection;
+
+/// The memory that the idempotency records of a group use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct IdempotencyUsage {
+    /// The size of all records, in bytes.
+    pub bytes: u64,
+    /// How much of its share the fullest user has taken. From 100 on, that user's new requests are refused.
+    pub fullest_percent: u64,
+}
+
+impl TtlMap {
+    /// Returns the usage of the idempotency records, if they may use `budget_bytes` in this group.
+    pub fn idempotency_usage(&self, budget_bytes: u64) -> IdempotencyUsage {
+        let mut total = IdempotencyUsage::default();
+        for (owner, usage) in self.keyspace.idempotency_usages() {
+            let allowed_bytes = self.keyspace.idempotency_share(owner, budget_bytes, false);
+            total.bytes += usage.bytes;
+            total.fullest_percent = total.fullest_percent.max(100 * usage.bytes / allowed_bytes);
+        }
+        total
+    }
+
+    /// Returns the latest time that the request of any removed idempotency record has stated, in ms of
+    /// cluster time. A slot migration passes it on.
+    pub fn expired_requests_until_ms(&self) -> u64 {
+        self.keyspace.header().expired_requests_until_ms
+    }
+}
+
+impl Keyspace {
+    /// Returns the latest time that a request has stated whose record has expired. The record under the key
+    /// `at` counts as soon as it is invisible, although it is removed later.
+    pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> u64 {
+        let expired = self.find(at).filter(|found| found.record.stamp.is_expired(self.time_ms()));
+        let stated_ms =
+            expired.and_then(|found| Some(u64::from_le_bytes(*found.uncompressed().ok()?.first_chunk()?)));
+        self.header().expired_requests_until_ms.max(stated_ms.unwrap_or(0))
+    }
+
+    /// Checks that the user with the internal namespace `owner` may store another idempotency record. The
+    /// record that reaches the user's share may exceed it.
+    pub(crate) fn check_idempotency_budget(
+        &self,
+        owner: NamespaceId,
+        budget_bytes: u64,
+        uses_reserve: bool,
+    ) -> Result<(), Rejection> {
+        let own = self.namespace_usage(owner);
+        let allowed_bytes = self.idempotency_share(owner, budget_bytes, uses_reserve);
+        if own.bytes < allowed_bytes {
+            return Ok(());
+        }
+
+        // By Markov's inequality, at most one in `n` records outlives `n` times their mean remaining time.
+        // That gives a time by which enough of them have expired, without a search through the expiry index.
+        let mean_expiry_ms = (own.deadlines_ms / u128::from(own.expiring.max(1))) as u64;
+        let mean_left_ms = mean_expiry_ms.saturating_sub(self.time_ms());
+        let wait_ms = (mean_left_ms.saturating_mul(own.bytes) / allowed_bytes).min(IDEMPOTENCY_TTL_MS);
+
+        let retry_after_ms = wait_ms + IDEMPOTENCY_REMOVAL_MS;
+        Err(Rejection::IdempotencyBudgetFull { used_bytes: own.bytes, allowed_bytes, retry_after_ms })
+    }
+
+    /// Returns the bytes that the records of one user may use, which is at least 1.
+    ///
+    /// A user may use as much as is still free, so it never takes more than half, and several leave something
+    /// for the next (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
+    /// Switches", 1998).
+    fn idempotency_share(&self, owner: NamespaceId, budget_bytes: u64, uses_reserve: bool) -> u64 {
+        let mut free_bytes = budget_bytes;
+        for (other, usage) in self.idempotency_usages() {
+            // Clients without credentials can fill the whole budget, but must not shut out the other users.
+            if other != owner {
+                free_bytes = free_bytes.saturating_sub(usage.bytes.min(budget_bytes / 2));
+            }
+        }
+
+        // Without authentication, all clients are one user, which need not leave anything.
+        let share = if owner == IDEMPOTENCY_RECORDS { free_bytes } else { free_bytes / 2 };
+        let share = share.max(budget_bytes / IDEMPOTENCY_OWNER_DIVISOR).max(1);
+        if uses_reserve { share } else { share - share / IDEMPOTENCY_RESERVE_DIVISOR }
+    }
+
+    /// Returns the usage of each user's records, with their internal namespace.
+    fn idempotency_usages(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
+        self.slots().usage().iter().filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0)
+    }
+}

@@ -1,0 +1,35 @@
+//! Reads idempotency records. A read needs no memory or disk space, so it replays a record even if a write
+//! would be refused.
+
+use quorate_api::error::Result;
+use quorate_config::read_consistency::Consistency;
+use quorate_state::command::IdempotentRequest;
+use quorate_state::map::ValuePart;
+use tokio::time::Instant;
+
+use super::Reader;
+use crate::errors::nothing_written;
+use crate::{Read, WriteOk};
+
+impl Reader {
+    /// Returns the reply that each request gets from its record, or `None` if it has no record.
+    pub(crate) async fn read_records(
+        &self,
+        requests: &[&IdempotentRequest],
+        deadline: Instant,
+    ) -> Vec<Result<Option<WriteOk>>> {
+        let mut reads = Vec::with_capacity(requests.len());
+        for request in requests {
+            reads.push(Read::new(request.record_key.clone(), Consistency::Linearizable, ValuePart::Full));
+        }
+
+        let mut replays = Vec::with_capacity(requests.len());
+        for (request, found) in requests.iter().zip(self.read_many(&reads, deadline).await) {
+            replays.push(found.map_err(nothing_written).map(|found| {
+                let reply = request.reply_from(found.entry?.value);
+                Some(WriteOk { group: found.group, time_ms: found.time_ms, reply })
+            }));
+        }
+        replays
+    }
+}

@@ -1,0 +1,48 @@
+//! Replays the stored results of idempotent writes that a limit has kept out of the log.
+//!
+//! An earlier copy of such a write may have been applied, so the refusal alone would mislead its client.
+
+use quorate_api::error::{Error, ErrorKind, Outcome, Result};
+use quorate_state::command::Command;
+use tokio::time::Instant;
+
+use super::Requests;
+use crate::WriteOk;
+
+impl Requests {
+    /// Replaces the refusals of idempotent writes by their stored results, where those exist. If a record
+    /// cannot be read, the refusal stays, because it is true of this attempt.
+    pub(crate) async fn replay_refused(
+        &self,
+        writes: &[Command],
+        results: &mut [Result<WriteOk>],
+        deadline: Instant,
+    ) {
+        let mut requests = Vec::new();
+        let mut refused = Vec::new();
+        for (write, result) in writes.iter().zip(results) {
+            if let Command::Idempotent(once) = write
+                && result.as_ref().is_err_and(is_limit)
+            {
+                requests.push(&*once.request);
+                refused.push(result);
+            }
+        }
+        if requests.is_empty() {
+            return;
+        }
+
+        for (result, replay) in refused.into_iter().zip(self.reader.read_records(&requests, deadline).await) {
+            if let Ok(Some(replayed)) = replay {
+                *result = Ok(replayed);
+            }
+        }
+    }
+}
+
+fn is_limit(error: &Error) -> bool {
+    use ErrorKind::{DiskFull, QueueFull, QuotaExceeded, RateLimited, TooLarge};
+
+    error.outcome == Some(Outcome::NotApplied)
+        && matches!(error.kind, RateLimited | QueueFull | QuotaExceeded | DiskFull | TooLarge)
+}
