@@ -133,6 +133,16 @@ fn writes_across_leader_changes_are_applied_once_with_known_outcomes() {
 
 #[test]
 #[ignore = "long: simulates several clusters"]
+fn copies_of_an_idempotent_request_take_effect_at_most_once() {
+    let mut output = Vec::new();
+    let options = Options { profile: Profile::Idempotency, ..options() };
+    let summary =
+        Sweep { options, ..sweep(0..short_or_full(2, 4), &std::env::temp_dir()) }.run(&mut output).unwrap();
+    assert!(summary.failed.is_empty(), "{}", String::from_utf8_lossy(&output));
+}
+
+#[test]
+#[ignore = "long: simulates several clusters"]
 fn majority_serves_while_all_other_faults_remain() {
     assert_valid_with_one_and_three_groups(Profile::Liveness);
 }

@@ -23,7 +23,8 @@ pub struct Options {
 pub struct Violation {
     /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`,
     /// `majority-liveness`, `group-liveness`, `staged-leak`, `backup`, `starvation`, `entry-count`,
-    /// `redis-history`, `redis-error`, `stale-copy`, `pubsub`, `coordinator`, `panic` or `stuck`.
+    /// `redis-history`, `redis-error`, `stale-copy`, `pubsub`, `coordinator`, `idempotency`,
+    /// `idempotency-blocked`, `panic` or `stuck`.
     pub kind: String,
     /// A human-readable description.
     pub detail: String,

@@ -247,6 +247,8 @@ pub struct Plan {
     pub eviction_keys_max: u64,
     /// Whether the read-through workload runs, with its origin database.
     pub has_origin: bool,
+    /// Whether several copies of idempotent requests are sent.
+    pub has_idempotent_requests: bool,
     /// Whether namespaces are deleted, created and reconfigured.
     pub changes_namespaces: bool,
     /// Which writes are acknowledged before they are on disk.
@@ -303,6 +305,7 @@ impl Plan {
             checks_staged_leaks: false,
             eviction_keys_max: one_of(&mut seed.stream("crowd"), &[0, 0, 10, 60]),
             has_origin: seed.stream("has origin").random_bool(0.3),
+            has_idempotent_requests: seed.stream("has idempotent requests").random_bool(0.2),
             changes_namespaces: seed.stream("changes namespaces").random_bool(0.3),
             durability: DurabilityMode::None,
             keys: random.random_range(1..=4),

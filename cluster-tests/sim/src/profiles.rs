@@ -65,6 +65,9 @@ pub enum Profile {
     /// Committed writes lose their replies, and are retried after a leader change, a restart from snapshots,
     /// or a slot migration.
     Retries,
+    /// Delayed copies of idempotent requests reach different nodes, with paused coordinators, slot
+    /// migrations, clock jumps and outages.
+    Idempotency,
     /// Pipelines of reads, writes and transactions on few keys, with slow links, leader changes and slot
     /// migrations.
     Pipelines,
@@ -143,6 +146,7 @@ impl Profile {
             Self::Async => "async",
             Self::Failover => "failover",
             Self::Retries => "retries",
+            Self::Idempotency => "idempotency",
             Self::Pipelines => "pipelines",
             Self::FollowerReads => "follower-reads",
             Self::Chunks => "chunks",
@@ -185,6 +189,7 @@ impl Plan {
             chunk_bytes: CHUNK_BYTES,
             large_value_clients: 0,
             changes_namespaces: false,
+            has_idempotent_requests: false,
             checks_majority_liveness: false,
             ..self.clone()
         };
@@ -252,6 +257,7 @@ impl Plan {
                     groups: 3,
                     replication_factor: 3,
                     checks_majority_liveness: loses_groups,
+                    has_idempotent_requests: false,
                     ..self
                 };
                 if loses_groups {
@@ -477,6 +483,34 @@ impl Plan {
                 link,
                 ..three
             },
+            Profile::Idempotency => Self {
+                has_idempotent_requests: true,
+                faults: vec![
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::MoveSlots,
+                    Fault::ClockJump,
+                    Fault::ClockJump,
+                    Fault::Pause,
+                    Fault::Kill,
+                    // A wall clock moves the time of a group only after an outage.
+                    Fault::KillMany,
+                    Fault::IsolateLeader,
+                    Fault::SlowLink,
+                    Fault::Transfer,
+                    Fault::Snapshot,
+                ],
+                timing_ms: [20, 100, 200],
+                nodes: self.nodes,
+                groups: 3,
+                clients: 1,
+                pause_ns: 60 * MS,
+                snapshot_log: 16 << 10,
+                fault_interval_ns: 400 * MS,
+                fault_duration_ns: self.fault_duration_ns.min(2000 * MS),
+                link,
+                ..three
+            },
             Profile::Pipelines => Self {
                 faults: vec![
                     Fault::SlowLink,
@@ -642,6 +676,7 @@ mod tests {
             Profile::Commits,
             Profile::Failover,
             Profile::Retries,
+            Profile::Idempotency,
             Profile::Pipelines,
             Profile::FollowerReads,
             Profile::Chunks,

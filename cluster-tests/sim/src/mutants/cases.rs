@@ -115,10 +115,12 @@ pub(super) const CASES: [Case; Mutant::ALL.len() - NOT_SIMULATED.len()] = [
     case(Mutant::RemoveByHeartbeats, 10, Profile::StuckVoter),
     case(Mutant::TrustOwnLease, 40, Profile::MixedTimeouts),
     case(Mutant::ForgetLongerLease, 100, Profile::ChangedTimeouts),
+    case(Mutant::UnstoredRefusal, 10, Profile::Idempotency),
+    case(Mutant::AcceptExpiredCopy, 10, Profile::Idempotency),
 ];
 
 /// Every profile that a case may use.
-pub(super) const PROFILES: [Profile; 28] = [
+pub(super) const PROFILES: [Profile; 29] = [
     Profile::All,
     Profile::Leases,
     Profile::Transfers,
@@ -138,6 +140,7 @@ pub(super) const PROFILES: [Profile; 28] = [
     Profile::Blackout,
     Profile::Async,
     Profile::Retries,
+    Profile::Idempotency,
     Profile::Pipelines,
     Profile::FollowerReads,
     Profile::Chunks,

@@ -19,16 +19,26 @@ pub(super) const READ_WITHIN_NS: u64 = 30 * SECOND;
 /// How long one read may take.
 const READ_MAX: Duration = Duration::from_secs(5);
 
-/// Reads keys through one node.
+/// Reads keys through one node, without their values.
 pub(super) fn read_metadata(
     sim: &mut Simulation,
     number: u64,
     keys: Vec<Key>,
 ) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
+    read_keys(sim, number, keys, &ValuePart::Metadata)
+}
+
+/// Reads keys through one node.
+pub(super) fn read_keys(
+    sim: &mut Simulation,
+    number: u64,
+    keys: Vec<Key>,
+    part: &ValuePart,
+) -> Result<Vec<Result<ReadOk, Error>>, Violation> {
     let (sender, mut receiver) = oneshot::channel();
     let consistency = Consistency::Linearizable;
     let max_staleness = None;
-    let read = |key| Read { key, consistency, max_staleness, part: ValuePart::Metadata };
+    let read = |key| Read { key, consistency, max_staleness, part: part.clone() };
     let reads: Vec<Read> = keys.into_iter().map(read).collect();
     let count = reads.len();
     if let Some(machine) = sim.cluster.machines.get(&number) {

@@ -5,6 +5,7 @@
 
 mod eviction;
 mod final_read;
+mod idempotency;
 pub(crate) mod keys;
 mod namespaces;
 mod read_through;
@@ -30,6 +31,7 @@ pub(crate) fn all(seed: Seed, plan: &Plan) -> Vec<Box<dyn Workload>> {
         Box::new(replication_modes::LossWorkload::new(seed, plan)),
         Box::new(namespaces::NamespaceWorkload::new(seed, plan)),
         Box::new(read_through::OriginWorkload::new(seed, plan)),
+        Box::new(idempotency::IdempotencyWorkload::new(seed, plan)),
     ]
 }
 

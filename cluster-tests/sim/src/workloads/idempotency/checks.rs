@@ -1,0 +1,243 @@
+//! Checks the results of idempotent requests against each other and against the final state:
+//! - A request takes effect at most once, and a transaction as a whole.
+//! - All its stored results are equal, and only a refusal of one copy is not stored.
+//! - A stored refusal is never applied. A stored success is, with the versions that it names.
+//! - The writes of a batch to one key keep their order, and fenced writes that of their tokens.
+//! - A request owns a lock only with the token in its stored result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_node::ReadOk;
+use quorate_primitives::key::Key;
+use quorate_primitives::limits::IDEMPOTENCY_TTL_MS;
+use quorate_state::command::{Command, LockValue, Rejection, Reply};
+use quorate_state::map::Entry;
+
+use super::generator::fenced_log;
+use super::request::{Request, Write, is_refusal_of_copy};
+
+/// The keys of the workload in the healed cluster.
+#[derive(Debug, Default)]
+pub(super) struct FinalState {
+    entries: BTreeMap<Key, Entry>,
+    /// The latest time of any group, in ms.
+    latest_ms: u64,
+}
+
+/// What the final state shows of one command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// The command leaves no lasting trace, or another one may have overwritten it.
+    Hidden,
+    Absent,
+    Once {
+        /// The length of the value after the command, in bytes.
+        len: u64,
+        /// The version that the command gave its key, unless a later one has changed it.
+        version: Option<u64>,
+    },
+    Repeated,
+}
+
+impl FinalState {
+    pub(super) fn add(&mut self, key: Key, found: ReadOk) {
+        self.latest_ms = self.latest_ms.max(found.time_ms);
+        if let Some(entry) = found.entry {
+            self.entries.insert(key, entry.decompressed().expect("a stored value is intact"));
+        }
+    }
+
+    fn effect_of(&self, command: &Command) -> Effect {
+        let entry = command.key().and_then(|key| self.entries.get(key));
+        let ending_at = |entry: &Entry, len: usize| Effect::Once {
+            len: len as u64,
+            version: (len == entry.value.len()).then_some(entry.version),
+        };
+
+        match (command, entry) {
+            (Command::Incr(_) | Command::Append(_), None) => Effect::Absent,
+            (Command::Incr(_), Some(counter)) if counter.value == "1" => ending_at(counter, 1),
+            (Command::Incr(_), Some(_)) => Effect::Repeated,
+            (Command::Append(append), Some(log)) => {
+                let marks = log.value.windows(append.suffix.len()).enumerate();
+                let mut starts = marks.filter(|(_, mark)| *mark == append.suffix).map(|(start, _)| start);
+                match (starts.next(), starts.next()) {
+                    (None, _) => Effect::Absent,
+                    (Some(start), None) => ending_at(log, start + append.suffix.len()),
+                    (Some(_), Some(_)) => Effect::Repeated,
+                }
+            }
+            (Command::Set(set), Some(flag)) if flag.value == set.value => ending_at(flag, set.value.len()),
+            _ => Effect::Hidden,
+        }
+    }
+
+    /// Returns where the mark of an append ends in its log, if it is there once.
+    fn position_of(&self, command: &Command) -> Option<u64> {
+        let Effect::Once { len, .. } = self.effect_of(command) else { return None };
+        Some(len)
+    }
+}
+
+/// Checks all requests. Returns a description of the first violation.
+pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(), String> {
+    // A group that resumes from an outage with a wall clock that is ahead loses its records early. A request
+    // without a stated time then cannot be told from a new one, which is a documented limitation.
+    let mut earliest_ms = state.latest_ms;
+    for write in requests.iter().flat_map(|request| &request.writes) {
+        earliest_ms = write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms));
+    }
+    let has_time_leapt = state.latest_ms - earliest_ms >= IDEMPOTENCY_TTL_MS;
+    let is_protected = |request: &&Request| request.validity_ms.is_some() || !has_time_leapt;
+    let protected: Vec<&Request> = requests.iter().map(Arc::as_ref).filter(is_protected).collect();
+
+    for request in &protected {
+        for write in &request.writes {
+            let checked = check_results(write)
+                .and_then(|()| check_effects(write, state))
+                .and_then(|()| check_batch_order(request, write, state));
+            checked.map_err(|problem| format!("{problem}: {request:?}"))?;
+        }
+    }
+
+    check_fences(&protected, state)?;
+    check_lock_owners(&protected)
+}
+
+/// Describes what the requests have covered, for the trace.
+pub(super) fn summary(requests: &[Arc<Request>]) -> String {
+    let (mut writes, mut stored, mut refused, mut replays, mut late) = (0, 0, 0, 0, 0);
+    for write in requests.iter().flat_map(|request| &request.writes) {
+        let results = write.results.lock();
+        let first = results.stored.first().map(|written| &written.reply);
+
+        writes += 1;
+        stored += usize::from(first.is_some());
+        refused += usize::from(matches!(first, Some(Reply::Rejected(_) | Reply::Found(_))));
+        replays += results.stored.len().saturating_sub(1);
+        late += usize::from(results.unstored.contains(&Reply::Rejected(Rejection::RequestExpired)));
+    }
+
+    format!(
+        "of {writes} idempotent writes, {stored} have a stored result, which {refused} times is a refusal; \
+         {replays} copies were replayed, and a group refused a late copy of {late} writes"
+    )
+}
+
+fn check_results(write: &Write) -> Result<(), String> {
+    let results = write.results.lock();
+    if results.stored.iter().any(|written| *written != results.stored[0]) {
+        return Err("two copies got different stored results".to_owned());
+    }
+
+    match results.unstored.iter().find(|reply| !is_refusal_of_copy(reply)) {
+        Some(reply) => Err(format!("the final result {reply:?} was not stored")),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the final state shows at most one execution of a write, and the one that its results describe.
+fn check_effects(write: &Write, state: &FinalState) -> Result<(), String> {
+    let results = write.results.lock();
+    let [then, otherwise] = branches(&write.command);
+    let is_applied = |command: &Command| state.position_of(command).is_some();
+
+    for command in then.iter().chain(otherwise) {
+        if state.effect_of(command) == Effect::Repeated {
+            return Err(format!("{command:?} was applied more than once"));
+        }
+        if is_applied(command) && results.possible_executions == 0 {
+            return Err(format!("{command:?} was applied, although every copy was refused"));
+        }
+    }
+
+    for (branch, other) in [(then, otherwise), (otherwise, then)] {
+        let has_gap = branch.iter().any(|command| state.effect_of(command) == Effect::Absent);
+        if branch.iter().any(is_applied) && (has_gap || other.iter().any(is_applied)) {
+            return Err("the effects of a transaction are not those of one whole branch".to_owned());
+        }
+    }
+
+    let Some(stored) = results.stored.first() else { return Ok(()) };
+    let (executed, replies) = match &stored.reply {
+        Reply::Rejected(_) if then.iter().chain(otherwise).any(is_applied) => {
+            return Err("a request was applied, although its refusal was stored".to_owned());
+        }
+        Reply::Rejected(_) => return Ok(()),
+        Reply::Many(replies) | Reply::Branched { succeeded: true, replies } => (then, &replies[..]),
+        Reply::Branched { succeeded: false, replies } => (otherwise, &replies[..]),
+        single => (then, std::slice::from_ref(single)),
+    };
+    if executed.len() != replies.len() {
+        return Err("the stored result does not have one reply for each command".to_owned());
+    }
+
+    for (command, reply) in executed.iter().zip(replies) {
+        match (state.effect_of(command), reply) {
+            (Effect::Hidden, _) => {}
+            (Effect::Once { len, version }, Reply::Written(written))
+                if written.len == len && version.is_none_or(|version| version == written.version) => {}
+            (effect, _) => return Err(format!("{command:?} got {reply:?}, but its effect is {effect:?}")),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the commands that run if the conditions of `command` are met, and those that run otherwise.
+fn branches(command: &Command) -> [&[Command]; 2] {
+    match command {
+        Command::Txn(txn) => [&txn.commands, &[]],
+        Command::Branch(branch) => [&branch.then, &branch.otherwise],
+        single => [std::slice::from_ref(single), &[]],
+    }
+}
+
+fn check_batch_order(request: &Request, write: &Write, state: &FinalState) -> Result<(), String> {
+    if let Some(earlier) = write.follows
+        && let Some(position) = state.position_of(&write.command)
+        && state.position_of(&request.writes[earlier].command).is_none_or(|other| other > position)
+    {
+        return Err(format!("{:?} was applied before write {earlier} of its batch", write.command));
+    }
+    Ok(())
+}
+
+/// Checks that the tokens of the writes in the fenced log never decrease.
+fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String> {
+    let log = fenced_log();
+    let mut tokens = BTreeMap::new();
+    for request in requests {
+        let [commands, _] = branches(&request.writes[0].command);
+        if let Some(fence) = &request.fence
+            && let Some(mark) = commands.iter().find(|command| command.key() == Some(&log))
+            && let Some(position) = state.position_of(mark)
+        {
+            tokens.insert(position, fence.number);
+        }
+    }
+
+    if tokens.values().is_sorted() {
+        return Ok(());
+    }
+    Err(format!("a write with a stale fencing token was applied: {:?}", tokens.values()))
+}
+
+/// Checks the owners that the refused acquisitions have seen. A late copy that took the lock would show
+/// there.
+fn check_lock_owners(requests: &[&Request]) -> Result<(), String> {
+    for request in requests {
+        let first = request.writes[0].results.lock().stored.first().cloned();
+        let Some(Reply::Found(Some(entry))) = first.map(|written| written.reply) else { continue };
+        let seen = LockValue::parse(&entry.value).map_err(|rejection| rejection.to_string())?;
+
+        let Some(owner) = requests.iter().find(|owner| owner.number.to_string() == seen.owner) else {
+            continue;
+        };
+        let has_result = !owner.writes[0].results.lock().stored.is_empty();
+        if has_result && owner.granted_lock().as_ref() != Some(&seen) {
+            return Err(format!("the lock was held as {seen:?}, which its owner was not told: {owner:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! Generates idempotent requests whose effects the final state reveals.
+//!
+//! An increment has a counter of its own, which shows how often it was applied and which version it got. An
+//! append adds a unique mark to a log that requests share, which shows their order. Flags are set if they are
+//! absent and are deleted again, so that a condition that has failed for one copy holds for a later one.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use quorate_node::{Fence, lock_key};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, Key};
+use quorate_primitives::limits::VALUE_BYTES_CEILING;
+use quorate_state::command::{
+    AcquireLock, Append, Branch, Command, Condition, Content, Delete, Expiry, Incr, ReleaseLock, Set, Txn,
+};
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
+use super::request::{Kind, Request, Write};
+use crate::client::request::key;
+
+/// The shortest validity of a request that states a time, in ms.
+const VALIDITY_MS_MIN: u64 = 100;
+/// The longest validity, in ms. It is short, so that most records expire while the faults last.
+pub(super) const VALIDITY_MS_MAX: u64 = 2000;
+/// The TTL of the lock, in ms. Many fenced writes arrive later.
+const LOCK_TTL_MS: u64 = 500;
+/// The number of logs that unfenced requests append to.
+const LOGS: u32 = 4;
+/// The number of flags.
+const FLAGS: u32 = 2;
+/// The most writes of a batch.
+const BATCH_WRITES_MAX: usize = 5;
+
+/// Returns a random request that follows the `earlier` ones.
+pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request {
+    let number = earlier.len();
+    let flag = key(&format!("once-flag-{}", random.random_range(0..FLAGS)));
+    let granted = earlier.iter().rev().find_map(|request| request.granted_lock());
+
+    let mut fence = None;
+    let (kind, commands) = match (random.random_range(0..20), granted) {
+        (0..2, _) => (Kind::Single, vec![increment(number, 0)]),
+        (2..4, _) => (Kind::Single, vec![set_if_absent(flag, number)]),
+        (4..6, _) => (Kind::Single, vec![Command::Delete(Delete { key: flag, condition: Condition::None })]),
+        (6..9, _) => {
+            let positions = 0..random.random_range(2..=BATCH_WRITES_MAX);
+            (Kind::Batch, positions.map(|position| append(log(random), number, position)).collect())
+        }
+        (9..14, _) => (Kind::Transaction, vec![transaction(random, flag, number)]),
+        (14..17, Some(granted)) => {
+            fence = Some(Fence { lock: lock(), number: granted.fence });
+            let mark = append(fenced_log(), number, 0);
+            if random.random_bool(0.5) {
+                (Kind::Single, vec![mark])
+            } else {
+                let txn = Txn::new(Vec::new(), vec![increment(number, 0), mark]);
+                (Kind::Transaction, vec![Command::Txn(txn)])
+            }
+        }
+        (17, Some(granted)) => {
+            (Kind::Single, vec![Command::ReleaseLock(ReleaseLock { key: lock(), owner: granted.owner })])
+        }
+        _ => {
+            let acquire = AcquireLock { key: lock(), owner: number.to_string(), ttl_ms: LOCK_TTL_MS };
+            (Kind::Single, vec![Command::AcquireLock(acquire)])
+        }
+    };
+
+    let validity_ms = random.random_bool(0.8).then(|| random.random_range(VALIDITY_MS_MIN..=VALIDITY_MS_MAX));
+    Request { number, kind, writes: writes(commands), fence, validity_ms, valid_until_ms: OnceLock::new() }
+}
+
+/// Returns a request that states a time, and increments a counter in the slot of the key `name`.
+pub(super) fn probe(number: usize, name: &str) -> Request {
+    Request {
+        number,
+        kind: Kind::Single,
+        writes: writes(vec![increment_of(key(&format!("once-probe-{{{name}}}")))]),
+        fence: None,
+        validity_ms: Some(VALIDITY_MS_MAX),
+        valid_until_ms: OnceLock::new(),
+    }
+}
+
+/// Returns the key of the log that only fenced requests append to.
+pub(super) fn fenced_log() -> Key {
+    key("once-fenced")
+}
+
+/// Returns a transaction on several keys. It may depend on a flag, and may have a second branch.
+fn transaction(random: &mut StdRng, flag: Key, number: usize) -> Command {
+    // The first key decides which group has the record.
+    let mut then = vec![increment(number, 0), increment(number, 1), append(log(random), number, 0)];
+    then.shuffle(random);
+
+    let compared = vec![(flag.clone(), Condition::Absent)];
+    match random.random_range(0..3) {
+        0 => Command::Txn(Txn::new(Vec::new(), then)),
+        1 => Command::Txn(Txn::new(compared, then)),
+        _ => {
+            then.push(set_if_absent(flag, number));
+            let otherwise = vec![increment(number, 2), append(log(random), number, 1)];
+            Command::Branch(Branch { compared, then, otherwise })
+        }
+    }
+}
+
+fn writes(commands: Vec<Command>) -> Vec<Write> {
+    let mut writes: Vec<Write> = Vec::with_capacity(commands.len());
+    for command in commands {
+        let follows = writes.iter().rposition(|earlier| earlier.command.key() == command.key());
+        writes.push(Write { command, follows, results: Mutex::default() });
+    }
+    writes
+}
+
+fn lock() -> Key {
+    lock_key(DEFAULT_NAMESPACE, b"once-lock").expect("keys of a simulation are short")
+}
+
+fn log(random: &mut StdRng) -> Key {
+    key(&format!("once-log-{}", random.random_range(0..LOGS)))
+}
+
+fn increment(number: usize, index: usize) -> Command {
+    increment_of(key(&format!("once-counter-{number}-{index}")))
+}
+
+fn increment_of(key: Key) -> Command {
+    Command::Incr(Incr { key, by: 1, init: Some(0), ttl_ms: None, condition: Condition::None })
+}
+
+fn append(key: Key, number: usize, index: usize) -> Command {
+    let suffix = format!("<{number}-{index}>").into();
+    let len_max = VALUE_BYTES_CEILING as u64;
+    Command::Append(Append { key, suffix, content: Content::Text, len_max, condition: Condition::None })
+}
+
+fn set_if_absent(key: Key, number: usize) -> Command {
+    let value = number.to_string().into();
+    let condition = Condition::Absent;
+    Command::Set(Set { key, value, content: Content::Text, expiry: Expiry::Never, condition })
+}

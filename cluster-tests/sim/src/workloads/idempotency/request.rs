@@ -1,0 +1,179 @@
+//! An idempotent request: how a copy of it is sent, and the results that its copies have got.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_api::error::{Error, Outcome, Result};
+use quorate_api::idempotency::IdempotencyKey;
+use quorate_cluster::ClusterNode;
+use quorate_node::{BatchWrite, Fence, IdempotentOk, LockAcquisition, WriteOk};
+use quorate_state::command::{AcquireLock, Command, LockValue, Rejection, Reply};
+use tokio::time::{Instant, sleep};
+
+/// The timeout of one copy.
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a copy waits for a busy lock.
+const LOCK_WAIT: Duration = Duration::from_millis(150);
+
+/// The form of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// One command on one key.
+    Single,
+    /// One command on several keys, which are usually in several groups.
+    Transaction,
+    /// Several commands, each of which has its own record.
+    Batch,
+}
+
+/// What all copies of a request have in common.
+#[derive(Debug)]
+pub(super) struct Request {
+    /// The number of the request, which is also its idempotency key.
+    pub(super) number: usize,
+    pub(super) kind: Kind,
+    /// The writes. Only a batch has more than one.
+    pub(super) writes: Vec<Write>,
+    pub(super) fence: Option<Fence>,
+    /// How long the request is valid, in ms, or `None` if it states no time.
+    pub(super) validity_ms: Option<u64>,
+    /// The stated time, in ms. It follows from the cluster time of the first node that runs a copy.
+    pub(super) valid_until_ms: OnceLock<u64>,
+}
+
+/// A command that has an idempotency record of its own.
+#[derive(Debug)]
+pub(super) struct Write {
+    pub(super) command: Command,
+    /// The index of the batch's previous write to the same key.
+    pub(super) follows: Option<usize>,
+    pub(super) results: Mutex<Results>,
+}
+
+/// The results that the copies of a write have got.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Results {
+    /// The results that were said to be stored.
+    pub(super) stored: Vec<WriteOk>,
+    /// The replies that were said to describe only their copy.
+    pub(super) unstored: Vec<Reply>,
+    /// The number of copies that were sent, and are not known to have changed nothing.
+    pub(super) possible_executions: usize,
+    pub(super) last_error: Option<Error>,
+}
+
+impl Request {
+    /// Sends a copy to a node, and records its results.
+    pub(super) async fn send(&self, node: &ClusterNode) {
+        let Some(key) = self.begin_copy(node) else { return };
+        let deadline = Instant::now() + COPY_TIMEOUT;
+
+        if self.kind == Kind::Batch {
+            let mut batch = Vec::with_capacity(self.writes.len());
+            for (position, write) in self.writes.iter().enumerate() {
+                batch.push(BatchWrite { command: write.command.clone(), position, follows: write.follows });
+            }
+
+            let results = node.write_many_idempotent(batch, &key, deadline).await;
+            for (write, result) in self.writes.iter().zip(results) {
+                write.record(result);
+            }
+            return;
+        }
+
+        let write = &self.writes[0];
+        write.record(match write.command.clone() {
+            Command::AcquireLock(AcquireLock { key: lock, owner, ttl_ms }) => {
+                let wait_until = Instant::now() + LOCK_WAIT;
+                let acquisition = LockAcquisition { key: lock, owner, ttl_ms, wait_until };
+                node.locks().acquire_idempotent(&acquisition, &key, deadline).await
+            }
+            command => node.write_idempotent(command, self.fence.as_ref(), &key, deadline).await,
+        });
+    }
+
+    /// Like [`Self::send`], but the node waits for `stall_ms` between accepting the copy and proposing it.
+    /// The request must not be a batch.
+    pub(super) async fn send_stalled(&self, node: &ClusterNode, stall_ms: u64) {
+        let Some(key) = self.begin_copy(node) else { return };
+        self.writes[0].record(self.write_stalled(node, &key, stall_ms).await);
+    }
+
+    /// Takes the steps of `Node::write_idempotent` one by one. Computation takes no simulated time, so a
+    /// pause of the process could never fall between them.
+    async fn write_stalled(
+        &self,
+        node: &ClusterNode,
+        key: &IdempotencyKey,
+        stall_ms: u64,
+    ) -> Result<IdempotentOk> {
+        let (mut once, shape) = key.wrap(self.writes[0].command.clone(), self.fence.as_ref(), None)?;
+        node.set_record_terms(&mut once.request)?;
+
+        sleep(Duration::from_millis(stall_ms)).await;
+
+        let written = node.write(Command::Idempotent(once), Instant::now() + COPY_TIMEOUT).await?;
+        let unwrapped = shape.unwrap(written.reply)?;
+        let (group, time_ms) = unwrapped.stored_at.unwrap_or((written.group, written.time_ms));
+        let written = WriteOk { group, time_ms, reply: unwrapped.reply };
+        Ok(IdempotentOk { written, is_stored: unwrapped.stored_at.is_some() })
+    }
+
+    /// Counts a copy as sent, and returns its key. Returns `None` if the request needs the cluster time
+    /// first, and this node does not know it.
+    fn begin_copy(&self, node: &ClusterNode) -> Option<IdempotencyKey> {
+        if let Some(validity_ms) = self.validity_ms
+            && self.valid_until_ms.get().is_none()
+        {
+            self.valid_until_ms.set(node.cluster_time_ms()? + validity_ms).ok()?;
+        }
+
+        for write in &self.writes {
+            write.results.lock().possible_executions += 1;
+        }
+
+        let name = format!("request-{}", self.number).into_bytes();
+        let valid_until_ms = self.valid_until_ms.get().copied();
+        Some(IdempotencyKey { name, valid_until_ms, ..IdempotencyKey::default() })
+    }
+
+    /// Returns the lock that the request has acquired, according to its first stored result.
+    pub(super) fn granted_lock(&self) -> Option<LockValue> {
+        let write = &self.writes[0];
+        match (&write.command, &write.results.lock().stored.first()?.reply) {
+            (Command::AcquireLock(_), Reply::Written(written)) => {
+                LockValue::parse(written.value.as_ref()?).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Write {
+    fn record(&self, result: Result<IdempotentOk>) {
+        let mut results = self.results.lock();
+        match result {
+            Ok(IdempotentOk { written, is_stored: true }) => results.stored.push(written),
+            Ok(IdempotentOk { written, is_stored: false }) => {
+                results.possible_executions -= usize::from(is_refusal_of_copy(&written.reply));
+                results.unstored.push(written.reply);
+            }
+            Err(error) => {
+                results.possible_executions -= usize::from(error.outcome == Some(Outcome::NotApplied));
+                results.last_error = Some(error);
+            }
+        }
+    }
+}
+
+/// Returns whether a reply refuses only one copy, so that it need not be stored.
+pub(super) fn is_refusal_of_copy(reply: &Reply) -> bool {
+    match reply {
+        Reply::Rejected(rejection) => rejection.is_transient() || *rejection == Rejection::RequestExpired,
+        Reply::Many(replies) | Reply::Branched { replies, .. } => {
+            !replies.is_empty() && replies.iter().all(is_refusal_of_copy)
+        }
+        _ => false,
+    }
+}
