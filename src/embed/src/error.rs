@@ -1,5 +1,7 @@
 //! The errors of a node as a whole. The error of a single request is [`crate::Error`].
 
+use quorate_cluster::recovery::lost_wal::LostLog;
+
 /// The reason why a node did not start, or no longer runs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -25,6 +27,9 @@ impl NodeError {
     }
 
     pub(crate) fn start(error: anyhow::Error) -> Self {
-        Self::Start(format!("{error:#}"))
+        let has_lost_log = error.chain().any(|cause| cause.is::<LostLog>());
+        let remedy =
+            if has_lost_log { "; run `quorate repair --data-dir` on the data directory" } else { "" };
+        Self::Start(format!("{error:#}{remedy}"))
     }
 }

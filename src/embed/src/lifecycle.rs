@@ -1,7 +1,7 @@
 //! The task that starts an embedded node, serves until it must stop, and then releases what it has used.
 //!
 //! The work is a task of its own, so that it completes even if the application drops a future or the last
-//! handle. The task publishes its result only after the ports and the data directory are free.
+//! handle. It publishes a success only after the ports and the data directory are free.
 
 use std::fs::{File, TryLockError};
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::NodeError;
-use crate::limits::{POLL_INTERVAL, RELEASE_AFTER_FAILURE_TIMEOUT, RELEASE_TIMEOUT};
+use crate::limits::{POLL_INTERVAL, RELEASE_AFTER_FAILURE_TIMEOUT, RELEASE_TIMEOUT, TASK_CHECK_INTERVAL};
 use crate::server::{self, Hooks, Listeners, Server, StopCause};
 
 /// The files that the log and the snapshot store lock while they are open.
@@ -175,6 +175,7 @@ impl Lifecycle {
         let cause = tokio::select! {
             cause = first_value(&self.stop) => cause,
             cause = server.stop_cause(node) => cause,
+            cause = fail_after_dead_task(node) => cause,
             never = report => never,
         };
         self.stop(cause);
@@ -227,6 +228,27 @@ struct ReleaseOnDrop(ClusterNode);
 impl Drop for ReleaseOnDrop {
     fn drop(&mut self) {
         self.0.release();
+    }
+}
+
+/// Waits until an essential task of the node has died, and then marks the node as failed.
+///
+/// The binary only fails its readiness probe, so that its supervisor restarts it. An embedded node may have
+/// no probe, so its application must learn of the failure from the handle.
+async fn fail_after_dead_task(node: &ClusterNode) -> StopCause {
+    let mut previous = None;
+    loop {
+        sleep(TASK_CHECK_INTERVAL).await;
+        let dead = node.status().dead_tasks();
+
+        // The tasks of a replica that is being closed look dead for a moment.
+        if let Some(dead) = &dead
+            && previous.as_ref() == Some(dead)
+        {
+            node.storage().fail(dead.clone());
+            return StopCause::Failed;
+        }
+        previous = dead;
     }
 }
 

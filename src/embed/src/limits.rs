@@ -26,3 +26,5 @@ pub(crate) const RELEASE_TIMEOUT: Duration = REQUEST_TIMEOUT_MAX.saturating_add(
 pub(crate) const RELEASE_AFTER_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The default of `memory-max` is the planned memory divided by this number, as in a container.
 pub(crate) const DEFAULT_MEMORY_DIVISOR: u64 = 2;
+/// How often an embedded node checks whether one of its essential tasks has died.
+pub(crate) const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -107,8 +107,9 @@ impl Node {
     /// leaderships, lets the requests in flight finish and closes its log, within the settings
     /// `shutdown-delay` and `drain-timeout`. It remains a member of its cluster.
     ///
-    /// When this returns, the ports and the data directory are free. The shutdown continues if this future is
-    /// dropped, and further calls return the same result.
+    /// It then waits until the node's last tasks have released the data directory, which takes at most 65 s
+    /// more if a peer's request is still running. After `Ok`, the ports and the directory are free. The
+    /// shutdown continues if this future is dropped, and further calls return the same result.
     ///
     /// # Errors
     /// As for [`Self::stopped`].
@@ -121,8 +122,8 @@ impl Node {
     /// error. An application should watch this, because the library never exits the process.
     ///
     /// # Errors
-    /// [`NodeError::Failed`] if the disk has failed, the node was removed from its cluster, or the shutdown
-    /// did not complete in time.
+    /// [`NodeError::Failed`] if the disk has failed, an essential task has panicked, the node was removed
+    /// from its cluster, or the shutdown did not complete in time.
     pub async fn stopped(&self) -> Result<(), NodeError> {
         self.owner.0.stopped().await
     }
@@ -142,5 +143,22 @@ impl Node {
                 Err(Error::unknown(ErrorKind::NotReady, "the node stopped before the request had finished"))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Builder, NodeError};
+
+    #[tokio::test]
+    async fn dead_task_stops_the_node_and_reaches_the_application() {
+        let dir = quorate_test_dir::tempdir().unwrap();
+        let node = Builder::new(dir.path(), 256 << 20).start().await.unwrap();
+        node.ready().await.unwrap();
+
+        node.owner.0.running().unwrap().node.task_monitor().report_dead("elections");
+
+        let error = node.stopped().await.unwrap_err();
+        assert!(matches!(&error, NodeError::Failed(reason) if reason.contains("elections")), "{error}");
     }
 }

@@ -437,7 +437,7 @@ impl Status {
             replicas.repairs().into_iter().map(|need| need.group).chain(replicas.diverged().into_keys());
         let closed = closed.filter(|&group| !is_excused(group));
         let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
-        let tasks = self.dead_tasks(&all);
+        let tasks = self.dead_tasks();
         let checks = vec![
             check("joined", waiting, "in a cluster"),
             leaders,
@@ -458,10 +458,10 @@ impl Status {
     }
 
     /// Describes the essential tasks that have died, if there are any.
-    fn dead_tasks(&self, groups: &[Arc<Group>]) -> Option<String> {
+    pub fn dead_tasks(&self) -> Option<String> {
         let mut dead: Vec<String> =
             self.storage.transport.task_monitor().dead().into_iter().map(String::from).collect();
-        for group in groups {
+        for group in self.storage.replicas.all() {
             if let Some(task) = group.dead_task() {
                 dead.push(format!("{task} of group {}", group.id()));
             }
