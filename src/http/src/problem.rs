@@ -52,6 +52,9 @@ pub(crate) struct Problem<'a> {
     /// The request id. Absent in the results of a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
+    /// In the results of a batch with an idempotency key: whether every repetition gets this result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stored: Option<bool>,
 }
 
 impl<'a> Problem<'a> {
@@ -69,7 +72,13 @@ impl<'a> Problem<'a> {
             retry_after_ms: error.retry_after_ms,
             current_version: error.current_version,
             request_id,
+            stored: None,
         }
+    }
+
+    /// Returns the problem for an operation of a batch that has an idempotency key.
+    pub(crate) fn marked(error: &'a Error, is_stored: bool) -> Self {
+        Self { stored: Some(is_stored), ..Self::from_error(error, None) }
     }
 }
 

@@ -50,10 +50,10 @@ def fix_dependent_parameters(case):
         headers.pop("If-None-Match", None)
     if isinstance(case.body, dict) and "absent" in case.body:
         [headers.pop(name, None) for name in ("If-Match", "If-None-Match", "X-Quorate-Fence", "Idempotency-Key")]
-    if "Idempotency-Key" in headers:
-        headers.pop("X-Quorate-Fence", None)
-        if case.operation.path == "/v1/txn":
-            headers.pop("Idempotency-Key")  # The keys may be in several groups.
+    # A well-formed time is refused too, unless it is within the next ten minutes and has an idempotency key.
+    valid_until = str(headers.get("X-Quorate-Valid-Until-Ms", ""))
+    if valid_until.isascii() and valid_until.isdigit() and int(valid_until) < 2**63:
+        del headers["X-Quorate-Valid-Until-Ms"]
     if {"If-Match", "If-None-Match", "X-Quorate-Fence", "Idempotency-Key"} & set(headers):
         headers.pop("X-Quorate-Fill", None)
     if case.method == "PATCH" and isinstance(case.body, dict) and case.body.get("op") != "touch":

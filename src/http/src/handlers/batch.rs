@@ -68,11 +68,11 @@ struct Item<'a> {
     preview: Option<Preview>,
 }
 
-/// The result of an operation of a batch that has an idempotency key.
+/// The result of a successful write of a batch that has an idempotency key.
 #[derive(Serialize)]
-struct MarkedItem<T> {
+struct MarkedItem<'a> {
     #[serde(flatten)]
-    item: T,
+    item: Item<'a>,
     /// Whether every repetition of the batch gets this result.
     stored: bool,
 }
@@ -200,9 +200,7 @@ fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -
     for result in results {
         items.push(match result {
             Ok(executed) => executed.json,
-            Err(error) if idempotency_key.is_some() => {
-                to_raw_json(&MarkedItem { item: Problem::from_error(&error, None), stored: false })?
-            }
+            Err(error) if idempotency_key.is_some() => to_raw_json(&Problem::marked(&error, false))?,
             Err(error) => problem(&error)?,
         });
     }
@@ -454,7 +452,7 @@ fn marked_item(target: &NamespacedKey, command: &Command, result: &IdempotentOk)
                 stored,
             })
         }
-        Err(error) => to_raw_json(&MarkedItem { item: Problem::from_error(&error, None), stored }),
+        Err(error) => to_raw_json(&Problem::marked(&error, stored)),
     };
     Ok(Executed { json: json?, is_stored: Some(stored) })
 }

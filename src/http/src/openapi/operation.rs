@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::document::Document;
 use crate::problem::describe;
-use crate::route::headers::{CURRENT_ETAG, FILL, HeaderSpec, RETRY_AFTER};
-use crate::route::parameters::{KEY, PATH_PARAMETERS, REQUEST_ID};
+use crate::route::headers::{CURRENT_ETAG, FILL, HeaderSpec, IDEMPOTENCY_HEADERS, RETRY_AFTER};
+use crate::route::parameters::{IDEMPOTENCY_KEY, KEY, PATH_PARAMETERS, REQUEST_ID};
 use crate::route::{Route, RouteAccess};
 
 const PROBLEM_JSON: &str = "application/problem+json";
@@ -51,9 +51,15 @@ fn parameters(document: &mut Document, route: &Route) -> Value {
 }
 
 fn responses(document: &mut Document, route: &Route, has_content: bool) -> Map<String, Value> {
+    // Routes share the definitions of their errors, so those with further headers need another name.
+    let takes_key = route.accepts_header(IDEMPOTENCY_KEY.name);
+    let (common_headers, variant) =
+        if takes_key { (IDEMPOTENCY_HEADERS, "-idempotent") } else { (&[][..], "") };
+
     let mut responses = Map::new();
     for spec in &route.description.responses {
-        let mut response = json!({ "description": spec.text, "headers": document.headers(spec.headers) });
+        let headers = document.headers(&[spec.headers, common_headers].concat());
+        let mut response = json!({ "description": spec.text, "headers": headers });
         for &(media_type, schema) in spec.content.iter().filter(|_| has_content) {
             response["content"][media_type] = json!({ "schema": document.schema(schema) });
         }
@@ -69,12 +75,13 @@ fn responses(document: &mut Document, route: &Route, has_content: bool) -> Map<S
             continue;
         }
         let titles: Vec<_> = kinds.iter().map(|kind| describe(*kind).2).collect();
-        let mut response =
-            json!({ "description": titles.join("; "), "headers": document.headers(error_headers(status)) });
+        let headers = document.headers(&[error_headers(status), common_headers].concat());
+        let mut response = json!({ "description": titles.join("; "), "headers": headers });
         if has_content {
             response["content"][PROBLEM_JSON] = document.problem(status, &kinds);
             let names: Vec<_> = kinds.iter().map(|kind| describe(*kind).1).collect();
-            response = document.component("responses", &format!("{status}-{}", names.join(".")), response);
+            response =
+                document.component("responses", &format!("{status}-{}{variant}", names.join(".")), response);
         }
         responses.insert(status.to_string(), response);
     }

@@ -34,8 +34,14 @@ pub(crate) const TIME: HeaderSpec = always(
 pub(crate) const CLUSTER_TIME: HeaderSpec = sometimes(
     "X-Quorate-Cluster-Time-Ms",
     "integer",
-    "The cluster time, as Unix time in milliseconds, from which `X-Quorate-Valid-Until-Ms` is computed. Absent \
-     until the node has heard from the meta group",
+    "The cluster time, as Unix time in milliseconds, from which `X-Quorate-Valid-Until-Ms` is computed. \
+     Absent until the node has reached the meta group",
+);
+pub(crate) const STORED: HeaderSpec = sometimes(
+    "X-Quorate-Stored",
+    "boolean",
+    "Whether every copy of the request gets this result. If not, the response describes only this attempt. \
+     Absent if the request has no `Idempotency-Key`",
 );
 pub(crate) const CONSISTENCY: HeaderSpec =
     always("X-Quorate-Consistency", "string", "The consistency level used: linearizable, lease or local");
@@ -70,3 +76,5 @@ pub(crate) const GROUP_HEADERS: &[&HeaderSpec] = &[&GROUP, &TIME, &CONSISTENCY];
 pub(crate) const WRITTEN_HEADERS: &[&HeaderSpec] = &[&GROUP, &TIME, &CONSISTENCY, &ETAG];
 pub(crate) const HIT_HEADERS: &[&HeaderSpec] =
     &[&GROUP, &TIME, &CONSISTENCY, &STALENESS, &ETAG, &CACHE_STATUS, &FILL];
+/// The headers that the router adds to every response to a request with an idempotency key.
+pub(crate) const IDEMPOTENCY_HEADERS: &[&HeaderSpec] = &[&STORED, &CLUSTER_TIME];

@@ -77,6 +77,7 @@ fn success() -> Value {
             "time_ms": count("Group time of the result, in milliseconds"),
             "consistency": { "type": "string", "enum": ["linearizable", "lease", "local"] },
             "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
+            "stored": { "type": "boolean", "description": "For a write of a batch with an idempotency key: whether every repetition gets this result" },
             "size": count("In a preview: the bytes of a string, or the elements of a collection"),
             "preview_b64": super::base64("In a preview: the first bytes of a string"),
     });
