@@ -27,8 +27,8 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::REFERRER_POLICY, "no-referrer"),
     (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
     // Browsers may cache the files but must revalidate them, so a page never runs with scripts of another
-    // version.
-    (header::CACHE_CONTROL, "no-cache"),
+    // version. Proxies must not compress them, because that rewrites the `ETag`.
+    (header::CACHE_CONTROL, "no-cache, no-transform"),
 ];
 
 const INDEX: &str = "index.html";

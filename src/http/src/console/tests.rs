@@ -19,7 +19,7 @@ const EXPECTED_HEADERS: [(&str, &str); 5] = [
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
     ("cross-origin-resource-policy", "same-origin"),
-    ("cache-control", "no-cache"),
+    ("cache-control", "no-cache, no-transform"),
 ];
 
 async fn fetch(path: &str, known: Option<&str>) -> Response {

@@ -17,15 +17,15 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use csrf::AllowedHosts;
-use quorate_api::error::Error;
+use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
 use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
-use crate::problem;
 use crate::response::ascii;
+use crate::{etag, problem};
 
 /// The header that names the trace a request belongs to (W3C Trace Context).
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -33,6 +33,10 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// A stored response is stale after the next write, and a shared cache would serve it without a token. Unlike
 /// `no-store`, this lets a client keep its copy, and validate it with `If-None-Match`.
 const REVALIDATE: HeaderValue = HeaderValue::from_static("private, no-cache");
+
+/// A proxy that compresses a response also rewrites its `ETag`, which then never matches in `If-Match`.
+/// Responses without an `ETag`, such as scans, may still be compressed.
+const REVALIDATE_NO_TRANSFORM: HeaderValue = HeaderValue::from_static("private, no-cache, no-transform");
 
 /// A router wrapped with tracing and metrics. This is not a tower layer, because a layer would cost as much
 /// as serving a small request.
@@ -53,8 +57,10 @@ impl InstrumentedRouter {
         let id = RequestId::from_headers(request.headers());
         let operation = MeasuredOperation::classify(request.method(), request.uri().path());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        let has_rewritten_tag = !is_read && etag::has_rewritten_tag(request.headers());
         let traced = start_trace(&request, operation, &id);
         let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
+
         let checked =
             csrf::check(&request, is_read && !csrf::takes_lease(&request), self.allowed_hosts.as_ref());
         let handler = async {
@@ -64,14 +70,22 @@ impl InstrumentedRouter {
             }
         };
         let (mut response, stats, key) = trace::with_context(recorder, handler).await;
+
         if let Some(error) = response.extensions_mut().remove::<Error>() {
-            let error = if is_read { error.without_outcome() } else { error };
+            let mut error = if is_read { error.without_outcome() } else { error };
+            if has_rewritten_tag && error.kind == ErrorKind::VersionMismatch {
+                error.detail = etag::REWRITTEN_TAG.into();
+            }
             if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
                 tracing::error!(request_id = id.as_str(), %error, "request failed");
             }
             problem::render(&mut response, &error, id.as_str());
         }
-        response.headers_mut().entry(header::CACHE_CONTROL).or_insert(REVALIDATE);
+
+        let has_etag = response.headers().contains_key(header::ETAG);
+        let cache_control = if has_etag { REVALIDATE_NO_TRANSFORM } else { REVALIDATE };
+        response.headers_mut().entry(header::CACHE_CONTROL).or_insert(cache_control);
+
         let took = started.elapsed();
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {

@@ -91,3 +91,59 @@ async fn invalid_conditions_change_nothing() {
     assert_eq!(client.get("/v1/cluster/groups/1").await.json(200)["keys"], json!(0));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_responses_with_an_etag_forbid_compression_by_proxies() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+
+    let created = client.put(PATH, r#"{"value":1}"#).await;
+    let tagged = [
+        client.send("GET", PATH, &[("If-None-Match", created.header("etag"))], "").await,
+        created,
+        client.get(PATH).await,
+        client.get("/v1/raw/$ns/c").await,
+        client.send("HEAD", PATH, &[], "").await,
+        client.send("PATCH", PATH, &[], r#"{"op":"incr"}"#).await,
+        put(client, "If-None-Match", "*").await,
+        client.get("/console").await,
+    ];
+    for response in tagged {
+        assert!(response.header("etag").starts_with('"'), "{response:?}");
+        assert!(response.header("cache-control").ends_with(", no-transform"), "{response:?}");
+    }
+
+    assert_eq!(client.get("/v1/kv/$ns").await.header("cache-control"), "private, no-cache");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusal_of_a_rewritten_etag_says_so() {
+    let namespace = Namespace::new().await;
+    let client = &namespace.client;
+    let version = client.put(PATH, r#"{"value":1}"#).await.json(201)["version"].clone();
+
+    let writes = [
+        ("PUT", PATH, r#"{"value":2}"#),
+        ("PUT", "/v1/raw/$ns/c?keep_tags=true", "2"),
+        ("PATCH", PATH, r#"{"op":"incr"}"#),
+        ("DELETE", PATH, ""),
+    ];
+    let tags = [
+        (format!(r#"W/"{version}""#), true),
+        (format!(r#""{version}-gzip""#), true),
+        (format!(r#"W/"{version}-br", "{version}-zstd""#), true),
+        (r#""0""#.to_owned(), false),
+        (format!(r#"W/"{version}", "999999999999""#), false),
+    ];
+
+    for (method, path, body) in writes {
+        for (tag, is_rewritten) in &tags {
+            let refused = client.send(method, path, &[("If-Match", tag)], body).await;
+            let problem = refused.problem(412, "version-mismatch");
+
+            let blames_proxy = problem["detail"].as_str().unwrap().contains("a proxy may have rewritten");
+            assert_eq!(blames_proxy, *is_rewritten, "{method} {path} with {tag}: {problem}");
+            assert_eq!(problem["current_version"], version);
+        }
+    }
+}

@@ -108,6 +108,6 @@ async fn no_response_may_be_shared_or_reused_without_validation() {
         responses.push(client.get(path).await);
     }
     for response in responses {
-        assert_eq!(response.header("cache-control"), "private, no-cache", "{response:?}");
+        assert!(response.header("cache-control").starts_with("private, no-cache"), "{response:?}");
     }
 }
