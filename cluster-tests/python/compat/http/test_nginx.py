@@ -25,9 +25,9 @@ EVENT_SECONDS_MAX = 8
 
 
 class Nginx:
-    """With `cache`, it stores every response that does not forbid it."""
+    """With `cache`, it stores every response that does not forbid it. With `gzip`, its `http` block compresses."""
 
-    def __init__(self, testbed, cluster, configuration, cache=False):
+    def __init__(self, testbed, cluster, configuration, cache=False, gzip=False):
         require("nginx", "openssl")
         self.port = free_port()
         self.is_bare = configuration == "bare"
@@ -42,6 +42,8 @@ class Nginx:
             text += f"{name}_temp_path {directory}/{name};"
         if cache:
             text += f"proxy_cache_path {directory}/cache keys_zone=all:1m; proxy_cache all; proxy_cache_valid any 1h;"
+        if gzip:
+            text += "gzip on; gzip_types *;"
         main = f"daemon off; master_process off; pid {directory}/pid; error_log stderr; events {{}}"
         (directory / "nginx.conf").write_text(f"{main} http {{ access_log off; {text} }}")
         process = testbed.start(directory.name, "nginx", "-e", "stderr", "-c", directory / "nginx.conf")
@@ -93,6 +95,16 @@ def test_conditions_and_unusual_keys_pass_through(testbed, cluster, configuratio
     assert nginx.request("GET", path, headers={"If-None-Match": tag}).status == 304
     swaps = [nginx.request("PUT", path, '{"value":2}', headers={"If-Match": tag}).status for _ in range(2)]
     assert swaps == [200, 412]
+
+
+@pytest.mark.parametrize(("configuration", "status"), [("book", 200), ("bare", 412)])
+def test_only_the_books_configuration_keeps_gzip_from_weakening_etags(testbed, cluster, configuration, status):
+    nginx = Nginx(testbed, cluster, configuration, gzip=True)
+    path = f"/v1/raw/default/gzip-{configuration}"
+    assert nginx.request("PUT", path, "x" * 4096).status == 201
+
+    tag = nginx.request("GET", path, headers={"Accept-Encoding": "gzip"}).getheader("ETag")
+    assert nginx.request("PUT", path, "y", headers={"If-Match": tag}).status == status
 
 
 @pytest.mark.parametrize("configuration", ["book", "bare"])
