@@ -21,6 +21,8 @@ def before_call(context, case, kwargs):
     protect_cluster(case)
     stringify_headers(case)
     case.body = floats_to_integers(case.body)
+    if case.meta is not None and case.meta.generation.mode.is_negative:
+        case.body = exceed_unsigned_range(case.body)
 
 
 def ensure_violation(case):
@@ -129,6 +131,15 @@ def floats_to_integers(value):
     if isinstance(value, dict):
         return {name: item if name == "value" else floats_to_integers(item) for name, item in value.items()}
     return value
+
+
+def exceed_unsigned_range(value):
+    """Versions and times are `int64` for generators, but the server accepts 64 unsigned bits. Make 2**63 really invalid."""
+    if isinstance(value, list):
+        return [exceed_unsigned_range(item) for item in value]
+    if isinstance(value, dict):
+        return {name: exceed_unsigned_range(item) for name, item in value.items()}
+    return 2**64 if isinstance(value, int) and value >= 2**63 else value
 
 
 def as_number(value):

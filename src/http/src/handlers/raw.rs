@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get(PATH, Keys, get)
             .named("getBytes", "Read an entry as bytes with their content type")
             .head("headBytes", "Read the headers of an entry's bytes")
-            .response(200, "The bytes", headers, &[OCTETS, ("*/*", Schema::Any)]),
+            .response(200, "The bytes", headers, &[OCTETS, ("*/*", Schema::Bytes)]),
         Route::put(PATH, Keys, put)
             .named("setBytes", "Set an entry to bytes with their content type")
             .details(

@@ -6,7 +6,7 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_node::VERSION;
 use serde_json::{Map, Value, json};
 
-use super::schemas;
+use super::{generator_hints, schemas};
 use crate::handlers::TAGS;
 use crate::problem::{Problem, describe, type_of};
 use crate::route::Schema;
@@ -45,7 +45,6 @@ impl Document {
                 }
                 schemas::reference(&all[0].0)
             }
-            Schema::Any => json!({}),
             Schema::Text => json!({ "type": "string" }),
             Schema::Bytes => json!({ "type": "string", "format": "binary" }),
         }
@@ -96,10 +95,14 @@ impl Document {
             let example = json!({ "value": Problem::from_error(&error, Some("4f1d2c3b5a697887")) });
             examples.insert(name.to_owned(), self.component("examples", name, example));
         }
-        // Unlike `allOf`, keywords beside a reference leave generated clients with one type for all errors.
+
+        // Generators ignore `dependentSchemas`, so their clients have one type for all errors. With
+        // `properties` beside the reference, openapi-generator makes an empty type instead. Every problem has
+        // the field `type`, so the constraints always apply.
         let mut schema = self.schema(Schema::of::<Problem<'static>>());
         let types: Vec<_> = kinds.iter().map(|kind| type_of(*kind)).collect();
-        schema["properties"] = json!({ "type": { "enum": types }, "status": { "enum": [status] } });
+        let properties = json!({ "type": { "enum": types }, "status": { "enum": [status] } });
+        schema["dependentSchemas"] = json!({ "type": { "properties": properties } });
         json!({ "schema": schema, "examples": examples })
     }
 
@@ -111,7 +114,8 @@ impl Document {
         self.component("securitySchemes", "bearerAuth", json!({ "type": "http", "scheme": "bearer" }));
         let tags: Vec<_> =
             TAGS.iter().map(|(name, text, _)| json!({ "name": name, "description": text })).collect();
-        json!({
+
+        let mut document = json!({
             "openapi": "3.1.0",
             "info": {
                 "title": "Quorate",
@@ -125,6 +129,8 @@ impl Document {
             "tags": tags,
             "paths": self.paths,
             "components": self.components,
-        })
+        });
+        generator_hints::add(&mut document);
+        document
     }
 }

@@ -5,6 +5,7 @@
 //! `cluster-tests/python/compat/http` generates clients from it.
 
 mod document;
+mod generator_hints;
 mod operation;
 mod schemas;
 mod tests;

@@ -85,6 +85,88 @@ fn operation_ids_are_unique_and_links_resolve() {
     }
 }
 
+/// Returns every object in the document that has this key.
+fn objects_with(key: &str) -> Vec<&'static Value> {
+    let mut found = Vec::new();
+    let mut pending = vec![&*DESCRIPTION];
+    while let Some(value) = pending.pop() {
+        found.extend(value.get(key).map(|_| value));
+        pending.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
+        pending.extend(value.as_array().into_iter().flatten());
+    }
+
+    assert!(!found.is_empty(), "no object has the key {key}");
+    found
+}
+
+#[test]
+fn every_integer_and_its_bounds_fit_int64() {
+    let integers = objects_with("type").into_iter().filter(|schema| {
+        let types = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
+        types.iter().any(|name| name == "integer")
+    });
+
+    for schema in integers {
+        assert_eq!(schema["format"], "int64", "{schema}");
+        for bound in ["minimum", "maximum"].iter().filter_map(|name| schema.get(name)) {
+            assert!(bound.is_i64(), "{schema}");
+        }
+    }
+}
+
+/// openapi-generator makes a type without fields from such a schema.
+#[test]
+fn no_reference_has_properties_beside_it() {
+    for schema in objects_with("$ref") {
+        assert_eq!(schema.get("properties"), None, "{schema}");
+    }
+}
+
+#[test]
+fn every_constant_has_a_type() {
+    for schema in objects_with("const") {
+        assert!(schema["type"].is_string(), "{schema}");
+    }
+}
+
+/// This test also finds the tagged unions that get no discriminator by themselves, such as a derived enum,
+/// whose variants are not references.
+#[test]
+fn every_tagged_union_has_a_discriminator() {
+    let mut tagged = 0;
+    for (keyword, union) in ["oneOf", "anyOf"]
+        .into_iter()
+        .flat_map(|keyword| objects_with(keyword).into_iter().map(move |union| (keyword, union)))
+    {
+        let variants = union[keyword].as_array().unwrap();
+        let Some(tags) = variants.iter().map(tag_of).collect::<Option<Vec<_>>>() else { continue };
+        tagged += 1;
+
+        for (variant, (field, tag)) in variants.iter().zip(tags) {
+            assert_eq!(union["discriminator"]["propertyName"], field, "{union}");
+            assert_eq!(union["discriminator"]["mapping"].get(tag), Some(&variant["$ref"]), "{union}");
+        }
+    }
+
+    assert!(tagged >= 2, "KeyOperation and PatchBody are tagged");
+}
+
+/// Returns the name and the value of a variant's field that allows only one string.
+fn tag_of(variant: &'static Value) -> Option<(&'static str, &'static str)> {
+    let schema = match variant["$ref"].as_str() {
+        Some(reference) => DESCRIPTION.pointer(&reference[1..])?,
+        None => variant,
+    };
+
+    schema["properties"].as_object()?.iter().find_map(|(name, field)| {
+        let only = match field["enum"].as_array().map(Vec::as_slice) {
+            Some([only]) => only,
+            _ => &field["const"],
+        };
+        Some((name.as_str(), only.as_str()?))
+    })
+}
+
 #[test]
 fn only_the_console_is_undocumented() {
     for route in routes() {

@@ -29,7 +29,6 @@ pub(crate) enum Schema {
     Derived(fn() -> Vec<(String, utoipa::openapi::RefOr<utoipa::openapi::Schema>)>),
     Text,
     Bytes,
-    Any,
 }
 
 impl Schema {

@@ -67,7 +67,7 @@ fn base64(text: &str) -> Value {
 }
 
 fn count(text: &str) -> Value {
-    json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX, "description": text })
+    json!({ "type": "integer", "minimum": 0, "description": text })
 }
 
 fn integer(text: &str) -> Value {
