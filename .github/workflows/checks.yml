@@ -29,7 +29,7 @@ jobs:
         with:
           shared-key: ${{ inputs.cache }}
       - uses: mamba-org/setup-micromamba@v2
-        if: contains(inputs.command, '.ci/suite')
+        if: contains(inputs.command, '.ci/suite') || contains(inputs.command, '.ci/full')
         with:
           init-shell: none
       # GitHub sets CI, which lets the scripts install the system packages that they need.
