@@ -215,10 +215,12 @@ impl ReplicaStatus {
     pub fn view(&self, digest: bool) -> GroupView {
         let metrics = self.metrics();
         let log = self.log.group_stats(self.id);
-        let (applied, frozen, time_ms, stats) = {
+        let (applied, frozen, time_ms, keys, bytes) = {
             // The applied index is published under the map's lock, so it matches the state read here.
             let map = self.leadership.map.read();
-            (self.leadership.progress.index(), digest.then(|| map.freeze()), map.time_ms(), map.stats())
+            let frozen = digest.then(|| map.freeze());
+            let keys = map.keyspace().client_usage().keys;
+            (self.leadership.progress.index(), frozen, map.time_ms(), keys, map.stats().bytes)
         };
         let sets = metrics.membership_config.membership().get_joint_config();
         GroupView {
@@ -234,8 +236,8 @@ impl ReplicaStatus {
             log_bytes: Some(log.bytes),
             replicas: self.replicas(&metrics),
             time_ms: Some(time_ms),
-            keys: Some(stats.keys),
-            bytes: Some(stats.bytes),
+            keys: Some(keys),
+            bytes: Some(bytes),
             digest: frozen.map(|frozen| format!("{:016x}", frozen.digest())),
         }
     }

@@ -241,6 +241,15 @@ impl Keyspace {
         self.slots.usage().all()
     }
 
+    /// Returns the usage of all namespaces without the idempotency records, which clients do not see as keys
+    /// and which are never evicted.
+    pub fn client_usage(&self) -> Usage {
+        let usage = self.slots.usage();
+        let internal = usage.iter_from(IDEMPOTENCY_RECORDS);
+        let records = internal.filter(|(namespace, _)| namespace & IDEMPOTENCY_RECORDS != 0);
+        usage.all() - records.map(|(_, usage)| usage).sum()
+    }
+
     /// Returns the usage of a namespace.
     pub fn namespace_usage(&self, namespace: NamespaceId) -> Usage {
         self.slots.usage().of(namespace)
@@ -366,7 +375,7 @@ impl Keyspace {
         self.retire(at, Some(content));
         let old = store(&mut self.slots, &mut self.scratch, at, stamp, content, value);
         if old.is_some() && created {
-            self.header.expired_total += 1;
+            self.count_expired(at);
             self.record_removal_as(at, stamp.version.saturating_sub(1), RemovalCause::Expire);
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
@@ -445,8 +454,13 @@ impl Keyspace {
     /// Removes a key as expired, before the expiry index has reached it.
     pub(super) fn expire(&mut self, at: KeyLocation<'_>) {
         self.remove(at);
-        self.header.expired_total += 1;
+        self.count_expired(at);
         self.record_removal(at, RemovalCause::Expire);
+    }
+
+    /// Counts an expired key. Idempotency records are left out, because no client has stored them as keys.
+    fn count_expired(&mut self, at: KeyLocation<'_>) {
+        self.header.expired_total += u64::from(at.key.namespace & IDEMPOTENCY_RECORDS == 0);
     }
 
     pub(super) fn evict(&mut self, at: KeyLocation<'_>) {
@@ -540,9 +554,7 @@ impl Keyspace {
     /// Takes up to `max` expired items out of the expiry index. The caller must pass the key of each to
     /// [`Self::remove_expired`].
     pub(super) fn take_expired(&mut self, max: usize) -> Vec<ExpiryItem> {
-        let expired = self.expiry_index.take_expired(self.header.time_ms, max);
-        self.header.expired_total += expired.len() as u64;
-        expired
+        self.expiry_index.take_expired(self.header.time_ms, max)
     }
 
     pub(super) fn remove_expired(&mut self, at: KeyLocation<'_>) {
@@ -550,6 +562,7 @@ impl Keyspace {
         self.retire(at, None);
         let old = self.slots.remove(at.slot, at.hash, at.key);
         self.reindex_fields(at, old.and_then(|old| old.field_deadline), None);
+        self.count_expired(at);
         self.record_removal(at, RemovalCause::Expire);
     }
 
@@ -616,7 +629,9 @@ impl Keyspace {
         version: u64,
         make_kind: impl FnOnce(Key) -> ChangeKind,
     ) {
-        if self.change_feed.is_enabled() && self.owns(at.slot) {
+        // Idempotency records stay out of the feed, because a watch of all namespaces would receive them.
+        let is_record = at.key.namespace & IDEMPOTENCY_RECORDS != 0;
+        if self.change_feed.is_enabled() && self.owns(at.slot) && !is_record {
             let kind = make_kind(self.change_feed.copy_key(at));
             self.record_change(kind, version);
         }

@@ -107,6 +107,11 @@ impl UsageByNamespace {
         self.others.last_key_value().is_some_and(|(last, _)| *last >= namespace)
     }
 
+    /// Iterates over the namespaces from `first` on, which must not be the default one.
+    pub(crate) fn iter_from(&self, first: NamespaceId) -> impl Iterator<Item = (NamespaceId, Usage)> {
+        self.others.range(first..).map(|(namespace, count)| (*namespace, *count))
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NamespaceId, Usage)> {
         let default =
             Some((DEFAULT_NAMESPACE, self.of(DEFAULT_NAMESPACE))).filter(|(_, count)| count.keys > 0);

@@ -97,7 +97,8 @@ impl MetricsHistory {
             }
             let [evicted, expired] = [0, 1]
                 .map(|at| before.get(&group.id()).map_or(0, |before| now[at].saturating_sub(before[at])));
-            replicas.push((group.id(), group.leads(), [stats.keys, evicted, expired]));
+            let keys = group.map().read().keyspace().client_usage().keys;
+            replicas.push((group.id(), group.leads(), [keys, evicted, expired]));
         }
         replicas
     }

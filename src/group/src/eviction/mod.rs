@@ -174,7 +174,7 @@ impl GroupQuotas {
 
     /// Returns `false` if the key counts alone show that no key may be evicted.
     fn allow_eviction(&self, map: &TtlMap) -> bool {
-        let has_ttl = map.keyspace().total_usage().expiring > 0;
+        let has_ttl = map.keyspace().client_usage().expiring > 0;
         self.eviction.can_evict(has_ttl)
             || self.namespaces.values().any(|own| own.eviction.can_evict(has_ttl))
     }

@@ -43,7 +43,7 @@ pub(super) fn evictable(
 
 fn usage(map: &TtlMap, namespace: Option<NamespaceId>) -> Usage {
     let keyspace = map.keyspace();
-    namespace.map_or_else(|| keyspace.total_usage(), |namespace| keyspace.namespace_usage(namespace))
+    namespace.map_or_else(|| keyspace.client_usage(), |namespace| keyspace.namespace_usage(namespace))
 }
 
 /// Returns about this many random entries, or all if there are fewer.

@@ -340,7 +340,7 @@ impl Storage {
 
     /// Returns the number of keys in this node's groups, including expired ones that are not removed yet.
     pub fn stored_keys(&self) -> u64 {
-        self.data_groups().map(|group| group.snapshots().key_count()).sum()
+        self.data_groups().map(|group| group.map().read().keyspace().client_usage().keys).sum()
     }
 
     /// Returns the memory that the log takes, in bytes.

@@ -5,6 +5,7 @@ mod budget;
 mod cross_group_txn;
 mod encoding;
 mod idempotency;
+mod idempotency_budget;
 mod if_then_else;
 mod namespaces;
 mod prepare_equivalence;

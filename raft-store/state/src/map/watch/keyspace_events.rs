@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use quorate_primitives::key::Key;
+use quorate_primitives::key::{IDEMPOTENCY_RECORDS, Key};
 use quorate_primitives::limits::CARRIED_EVENTS_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -88,8 +88,12 @@ impl KeyEvents {
     }
 
     pub(crate) fn emit<'k>(&mut self, key: impl Into<KeyRef<'k>>, class: EventClass, name: &'static str) {
-        if let Some(events) = &mut self.0 {
-            events.push(KeyEvent { key: KeyRef::to_key(key.into()), class, name: name.into() });
+        let Some(events) = &mut self.0 else { return };
+
+        // An idempotency record expires like a key, but is none to a client.
+        let key: KeyRef<'_> = key.into();
+        if key.namespace & IDEMPOTENCY_RECORDS == 0 {
+            events.push(KeyEvent { key: key.to_key(), class, name: name.into() });
         }
     }
 

@@ -1,0 +1,218 @@
+//! Tests of the budget for idempotency records: who may store one, and what a refusal promises.
+
+use quorate_primitives::key::NamespaceId;
+use quorate_primitives::limits::{IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_TTL_MS};
+
+use super::*;
+use crate::map::{Position, ValuePart};
+
+const BUDGET_BYTES: u64 = 32 << 10;
+/// No record of an increment is larger than this. In this crate's tests, the map stores even short values
+/// out of line, which costs more than in a server.
+const RECORD_BYTES_MAX: u64 = 200;
+/// The time between two ticks of a leader while keys expire, in ms.
+const TICK_MS: u64 = 100;
+
+/// The owner of all records in a cluster without tokens.
+const ANONYMOUS: NamespaceId = 0;
+const ALICE: NamespaceId = 1;
+const BOB: NamespaceId = 2;
+
+fn record_key(owner: NamespaceId, number: u64) -> Key {
+    k().idempotency_record(owner, &u128::from(number).to_le_bytes())
+}
+
+/// Returns the request `number` of a user, whose record is kept for `ttl_ms`.
+fn keyed_for(ttl_ms: u64, owner: NamespaceId, number: u64, command: Command) -> Command {
+    let request = Box::new(IdempotentRequest {
+        record_key: record_key(owner, number),
+        digest: [0; 16],
+        valid_until_ms: None,
+        ttl_ms,
+        budget_bytes: BUDGET_BYTES,
+        group: 1,
+    });
+    let branch = Branch { compared: Vec::new(), then: vec![command], otherwise: Vec::new() };
+    Command::Idempotent(Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch })
+}
+
+fn keyed(owner: NamespaceId, number: u64, command: Command) -> Command {
+    keyed_for(IDEMPOTENCY_TTL_MS, owner, number, command)
+}
+
+fn increment() -> Command {
+    incr(1, Some(0))
+}
+
+fn acquire(name: &str, owner: &str) -> Command {
+    let key = Key::new(0, name.as_bytes()).unwrap();
+    Command::AcquireLock(AcquireLock { key, owner: owner.to_owned(), ttl_ms: IDEMPOTENCY_TTL_MS })
+}
+
+impl Fixture {
+    /// Applies a command without advancing the time. Validating the map after each would be slow.
+    fn run_now(&mut self, command: Command) -> Reply {
+        self.0.apply(&arbitrary::packed(self.0.time_ms(), 0, &[command])).unwrap().replies.remove(0)
+    }
+
+    /// Returns whether a request gets a record. The only other reply may be that the budget is full.
+    fn admits(&mut self, request: Command) -> bool {
+        match self.run_now(request) {
+            Reply::Stored(_) => true,
+            Reply::Rejected(Rejection::IdempotencyBudgetFull { .. }) => false,
+            other => panic!("neither stored nor refused: {other:?}"),
+        }
+    }
+
+    /// Sends a user's increments, numbered from 0, until one is refused. Returns the bytes of their records.
+    fn fill_share(&mut self, owner: NamespaceId) -> u64 {
+        let before = self.record_bytes();
+        assert!((0..1_000).any(|number| !self.admits(keyed(owner, number, increment()))));
+        self.record_bytes() - before
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.0.idempotency_usage(BUDGET_BYTES).bytes
+    }
+
+    /// Lets `ms` pass with the ticks of an idle group. The time after the last tick has no entry.
+    fn tick_for(&mut self, ms: u64) {
+        for _ in 0..ms / TICK_MS {
+            self.0.apply(&arbitrary::packed(self.0.time_ms() + TICK_MS, 0, &[])).unwrap();
+        }
+    }
+}
+
+#[test]
+fn one_user_cannot_take_the_share_of_the_others() {
+    let mut fixture = Fixture::new();
+    let first = fixture.fill_share(ALICE);
+    assert!((BUDGET_BYTES * 2 / 5..=BUDGET_BYTES / 2).contains(&first), "{first}");
+
+    let second = fixture.fill_share(BOB);
+    assert!(second >= BUDGET_BYTES / 5, "{second}");
+
+    // However many users have filled their shares, the next one gets some.
+    for owner in 3..20 {
+        assert!(fixture.fill_share(owner) >= BUDGET_BYTES / IDEMPOTENCY_OWNER_DIVISOR * 7 / 8, "{owner}");
+    }
+}
+
+#[test]
+fn clients_without_credentials_use_the_whole_budget_but_do_not_shut_out_a_user() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.fill_share(ANONYMOUS) >= BUDGET_BYTES * 7 / 8);
+    assert!(fixture.fill_share(ALICE) >= BUDGET_BYTES / 5);
+}
+
+#[test]
+fn usage_reaches_100_percent_exactly_when_requests_are_refused() {
+    let mut fixture = Fixture::new();
+    for number in 0..200 {
+        let percent = fixture.0.idempotency_usage(BUDGET_BYTES).fullest_percent;
+        assert_eq!(fixture.admits(keyed(ALICE, number, increment())), percent < 100, "at {percent} %");
+    }
+    assert_eq!(fixture.0.idempotency_usage(BUDGET_BYTES).fullest_percent, 100);
+}
+
+#[test]
+fn deletes_renewals_and_releases_have_a_reserve() {
+    let mut fixture = Fixture::new();
+    fixture.run(acquire("held", "me"));
+    fixture.fill_share(ALICE);
+
+    assert!(!fixture.admits(keyed(ALICE, 1_000, set("v"))));
+    assert!(!fixture.admits(keyed(ALICE, 1_001, acquire("free", "me"))));
+    assert!(!fixture.admits(keyed(ALICE, 1_002, acquire("held", "another"))));
+
+    let held = Key::new(0, b"held").unwrap();
+    let release = Command::ReleaseLock(ReleaseLock { key: held.clone(), owner: "me".to_owned() });
+    assert!(fixture.admits(keyed(ALICE, 1_003, acquire("held", "me"))));
+    assert!(fixture.admits(keyed(ALICE, 1_004, release)));
+    assert!(fixture.admits(keyed(ALICE, 1_005, delete(Condition::None))));
+    assert_eq!([fixture.0.get(&held), fixture.0.get(&k())], [Lookup::Miss, Lookup::Miss]);
+
+    // The reserve ends with the user's half of the budget.
+    assert!((2_000..3_000).any(|number| !fixture.admits(keyed(ALICE, number, delete(Condition::None)))));
+    assert!((BUDGET_BYTES / 2..BUDGET_BYTES / 2 + RECORD_BYTES_MAX).contains(&fixture.record_bytes()));
+}
+
+#[test]
+fn full_budget_changes_nothing_and_still_replays() {
+    let mut fixture = Fixture::new();
+    let first = fixture.run(keyed(ALICE, 1_000, increment()));
+    fixture.fill_share(ALICE);
+    let counter = fixture.entry();
+
+    let refusal = fixture.rejected(keyed(ALICE, 1_001, increment()));
+    assert!(matches!(refusal, Rejection::IdempotencyBudgetFull { .. }), "{refusal:?}");
+    assert!(matches!(first, Reply::Stored(_)));
+    assert_eq!(fixture.run(keyed(ALICE, 1_000, increment())), first);
+    assert_eq!(fixture.entry(), counter);
+}
+
+#[test]
+fn write_is_admitted_after_the_time_that_its_refusal_states() {
+    let ttls: [fn(u64) -> u64; 5] = [
+        |_| 10_000,
+        |_| IDEMPOTENCY_TTL_MS,
+        |number| 1 + 100 * number,
+        |number| if number % 10 == 0 { IDEMPOTENCY_TTL_MS } else { 1_000 },
+        |number| if number % 10 == 0 { 1_000 } else { 60_000 },
+    ];
+    // Deletes take the user further above its share, so that more records must expire.
+    for (case, ttl_of) in ttls.into_iter().enumerate() {
+        for filler in [increment(), delete(Condition::None)] {
+            let mut fixture = Fixture::new();
+            let request = |number| keyed_for(ttl_of(number), ALICE, number, filler.clone());
+            assert!((0..1_000).any(|number| !fixture.admits(request(number))));
+
+            let retried = keyed(ALICE, 1_000, increment());
+            let refusal = fixture.run_now(retried.clone());
+            let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) = refusal else {
+                panic!("case {case} was not refused: {refusal:?}");
+            };
+            fixture.tick_for(retry_after_ms);
+            assert!(fixture.admits(retried), "case {case}, after {retry_after_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn records_are_never_candidates_for_eviction() {
+    let mut fixture = Fixture::new();
+    let bytes = fixture.fill_share(ALICE);
+    let view = fixture.0.view();
+    assert_eq!(view.expiring_candidates(1_000, || 0).count(), 0);
+
+    let victims: Vec<_> = view.eviction_candidates(Position::default(), None).map(|one| one.victim).collect();
+    assert_eq!(victims.len(), 1, "only the counter may be evicted");
+
+    fixture.run(Command::Evict(Evict { victims }));
+    assert_eq!((fixture.0.get(&k()), fixture.record_bytes()), (Lookup::Miss, bytes));
+}
+
+#[test]
+fn record_contains_a_value_only_if_the_response_does() {
+    let mut fixture = Fixture::new();
+    assert!(fixture.admits(keyed(ALICE, 0, set(&"v".repeat(1 << 20)))));
+    assert!(fixture.admits(keyed(ALICE, 1, append(&[b'v'; 4_000], Content::Octets))));
+    assert!(fixture.admits(keyed(ALICE, 2, set(&"v".repeat(4_000)))));
+    assert!(fixture.record_bytes() <= 3 * RECORD_BYTES_MAX, "{}", fixture.record_bytes());
+
+    assert!(fixture.admits(keyed(ALICE, 3, Command::Get(Get { key: k(), part: ValuePart::Metadata }))));
+    assert!(fixture.record_bytes() < 4_000);
+    assert!(fixture.admits(keyed(ALICE, 4, Command::Get(Get::full(k())))));
+    assert!(fixture.record_bytes() > 4_000);
+}
+
+#[test]
+fn records_count_neither_as_keys_nor_as_expired_keys() {
+    let mut fixture = Fixture::new();
+    fixture.run(keyed_for(500, ALICE, 0, increment()));
+    let usage = fixture.0.keyspace().client_usage();
+    assert_eq!((usage.keys, usage.expiring), (1, 0));
+
+    fixture.tick_for(500);
+    assert_eq!((fixture.record_bytes(), fixture.0.stats().expired_total), (0, 0));
+}
