@@ -150,6 +150,14 @@ groups:
         annotations:
           summary: "Data and log of {{ $labels.instance }} use {{ $value | humanizePercentage }} of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
           runbook_url: docs/operations/runbook.md#quoratememoryhigh
+      - alert: QuorateIdempotencyBudgetHigh
+        # The budget can fill within minutes, so this alert waits less than the one for memory.
+        expr: max by (group) (quorate_idempotency_used_ratio) >= 0.8
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "A user's idempotency records take {{ $value | humanizePercentage }} of its share in group {{ $labels.group }}; at 100% its new requests with an idempotency key are refused, so raise idempotency-memory or shorten their validity"
+          runbook_url: docs/operations/runbook.md#quorateidempotencybudgethigh
       - alert: QuorateSlowFsync
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.1
         for: 5m

@@ -434,6 +434,26 @@ tests:
               summary: "Data and log of a:7070 use 81% of the memory limit and eviction is not freeing memory; writes are rejected at the limit"
               runbook_url: docs/operations/runbook.md#quoratememoryhigh
 
+  - name: 80 % of a share for idempotency records fires once for the group; 79 % does not, nor does a short peak
+    interval: 1m
+    input_series:
+      - series: 'quorate_idempotency_used_ratio{instance="a:7070",group="1"}'
+        values: '0.8x10'
+      - series: 'quorate_idempotency_used_ratio{instance="b:7070",group="1"}'
+        values: '0.8x10'
+      - series: 'quorate_idempotency_used_ratio{instance="a:7070",group="2"}'
+        values: '0.79x10'
+      - series: 'quorate_idempotency_used_ratio{instance="a:7070",group="3"}'
+        values: '0.1x4 0.9 0.1x4'
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateIdempotencyBudgetHigh
+        exp_alerts:
+          - exp_labels: {severity: ticket, group: "1"}
+            exp_annotations:
+              summary: "A user's idempotency records take 80% of its share in group 1; at 100% its new requests with an idempotency key are refused, so raise idempotency-memory or shorten their validity"
+              runbook_url: docs/operations/runbook.md#quorateidempotencybudgethigh
+
   - name: two syncs in a hundred over 100 ms are slow
     interval: 1m
     input_series:

@@ -18,6 +18,7 @@ NOT_DRILLED = {
     "QuorateGroupInconsistent": "it needs a replica whose memory was changed",
     "QuorateReplicaDiverged": "it needs the restored disk image of a node",
     "QuorateWritesMayBeLost": "it needs a power loss of two nodes",
+    "QuorateIdempotencyBudgetHigh": "src/quorate/tests/idempotency_budget.rs tests its gauge and its remedy",
 }
 
 

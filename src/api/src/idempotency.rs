@@ -184,3 +184,6 @@ pub fn idempotency_error(rejection: &Rejection) -> Option<Error> {
         _ => return None,
     })
 }
+
+#[cfg(test)]
+mod capacity_tests;

@@ -423,6 +423,9 @@ pub struct NodeView {
     pub memory_max_bytes: Option<u64>,
     /// Whether keys of the default namespace are evicted near the memory limit.
     pub evicts: bool,
+    /// How much of its share of the budget for idempotency records the fullest user has taken, in any of the
+    /// node's groups. From 100 on, that user's new requests with an idempotency key are refused.
+    pub idempotency_used_percent: Option<u64>,
     /// Disk space used by the node's log and snapshots, in bytes.
     pub disk_bytes: Option<u64>,
     /// Free space on the file system of the data directory, in bytes; `None` if unknown.

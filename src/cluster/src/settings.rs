@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use quorate_api::error::{Error, Result};
 use quorate_api::types::{ForeignSeed, SettingView, SettingsView};
 use quorate_config::namespace::{EvictionPolicy, KeyspaceEventFlags};
-use quorate_config::online::{self, EVICTION_POLICY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges};
+use quorate_config::online::{
+    self, EVICTION_POLICY, IDEMPOTENCY_MEMORY, KEYSPACE_EVENTS, MEMORY_MAX, Overrides, check_ranges,
+};
 use quorate_config::settings::Setting;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataChange;
@@ -166,17 +168,23 @@ impl Settings {
         changes: &SettingChanges,
         tiny_memory: TinyMemory,
     ) -> Result<ValidatedChanges> {
-        let store = self.node.metadata_store();
-        let nodes = store
-            .read_for_update()
-            .await?
-            .nodes
-            .into_keys()
-            .filter(|&node| self.node.storage().is_alive(node));
+        let mut metadata = self.node.metadata_store().read_for_update().await?;
+        let nodes = metadata.nodes.keys().copied().filter(|&node| self.node.storage().is_alive(node));
         let resources = self.admin.query_reports(nodes.collect()).await;
+
         let mut validated = Vec::new();
         for (name, text) in changes {
             validated.push(validate(name, text.as_deref(), tiny_memory, &resources)?);
+        }
+
+        // The same request may change the memory limit, so the comparison needs the result of all changes.
+        if changes.contains_key(IDEMPOTENCY_MEMORY) {
+            for change in &validated {
+                change.apply(&mut metadata);
+            }
+            for (&node, report) in &resources {
+                report.capacity.check_idempotency_memory(node, &metadata.config).map_err(conflict)?;
+            }
         }
         Ok(ValidatedChanges(validated))
     }

@@ -186,6 +186,8 @@ pub struct Config {
     pub memory_max: u64,
     /// Limit for the buffers of all clients, in bytes. 0 derives it from `memory_max`.
     pub client_memory_max: u64,
+    /// Limit for all idempotency records on this node, in bytes. `None` derives it from the memory limit.
+    pub idempotency_memory: Option<u64>,
     /// Longest value accepted, in bytes.
     pub value_max: usize,
     /// Size of a segment of the log, in bytes.
@@ -287,6 +289,7 @@ impl Default for Config {
             replace_after: 300_000,
             memory_max: 4 << 30,
             client_memory_max: 0,
+            idempotency_memory: None,
             value_max: quorate_primitives::limits::VALUE_BYTES_MAX_DEFAULT,
             log_segment: 64 << 20,
             snapshot_log: 64 << 20,

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::Config;
 use super::load::similar_setting;
 use super::settings::{SETTINGS, Setting, Settings};
-use super::units::{format_bytes, format_duration, format_size};
-use super::validation::problems;
+use super::units::{format_bytes, format_duration, format_size, size};
+use super::validation::problems_at_any_memory_limit;
 use crate::ConfigError;
 use crate::resource_plan::MemoryPlan;
 
@@ -38,6 +38,8 @@ pub type Overrides = BTreeMap<String, String>;
 
 /// The name of the memory limit.
 pub const MEMORY_MAX: &str = "memory-max";
+/// The name of the limit for idempotency records.
+pub const IDEMPOTENCY_MEMORY: &str = "idempotency-memory";
 /// The name of the eviction policy of all namespaces that have none of their own.
 pub const EVICTION_POLICY: &str = "maxmemory-policy";
 /// The name of the keyspace events of all namespaces that have none of their own.
@@ -52,6 +54,7 @@ const ONLINE: &[(&str, Render)] = &[
     ("replace-after", |config| duration(config.replace_after)),
     (MEMORY_MAX, |config| format_size(config.memory_max)),
     ("client-memory-max", |config| format_size(config.client_memory_max)),
+    (IDEMPOTENCY_MEMORY, |config| config.idempotency_memory.map_or_else(|| "auto".to_owned(), format_size)),
     ("snapshot-log", |config| format_size(config.snapshot_log)),
     ("snapshot-interval", |config| duration(config.snapshot_interval.saturating_mul(1000))),
     ("snapshot-rate", |config| format_size(config.snapshot_rate)),
@@ -109,7 +112,8 @@ impl Setting {
 /// # Errors
 /// A value is out of range. Only the first problem is reported.
 pub fn check_ranges(config: &Config) -> Result<(), ConfigError> {
-    problems(config).first().map_or(Ok(()), |problem| Err(ConfigError::new(problem.trim_start_matches('-'))))
+    let problems = problems_at_any_memory_limit(config);
+    problems.first().map_or(Ok(()), |problem| Err(ConfigError::new(problem.trim_start_matches('-'))))
 }
 
 /// What a node can provide. Its own settings are always possible.
@@ -177,6 +181,24 @@ impl Capacity {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks that the cluster's limit for idempotency records is within the memory limit that the node has
+    /// with these `overrides`.
+    ///
+    /// # Errors
+    /// The limit for the records is the higher one.
+    pub fn check_idempotency_memory(&self, node: NodeId, overrides: &Overrides) -> Result<(), ConfigError> {
+        let bytes_of = |name: &str| size(overrides.get(name)?).ok();
+        let limit = self.memory_max(bytes_of(MEMORY_MAX));
+        let Some(bytes) = bytes_of(IDEMPOTENCY_MEMORY).filter(|&bytes| bytes > limit) else { return Ok(()) };
+
+        Err(ConfigError::new(format!(
+            "{IDEMPOTENCY_MEMORY} {} exceeds the memory limit of node {node}, which is {}; choose a lower \
+             value, or raise {MEMORY_MAX}",
+            format_size(bytes),
+            format_bytes(limit)
+        )))
     }
 }
 

@@ -4,7 +4,7 @@
 //! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on
 //! it, so replicas on unequal machines stay identical.
 
-use quorate_primitives::limits::{REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
+use quorate_primitives::limits::{IDEMPOTENCY_MEMORY_DIVISOR, REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
 use crate::units::{format_bytes, format_size};
 use crate::validation::{LOG_SEGMENT_MIN, MEMORY_MAX_MIN};
@@ -318,6 +318,12 @@ impl Config {
     /// Returns the limit for all client buffers, in bytes.
     pub fn client_bytes(&self) -> u64 {
         if self.client_memory_max == 0 { self.memory_plan().client_bytes } else { self.client_memory_max }
+    }
+
+    /// Returns the limit for all idempotency records on a node with this memory limit, in bytes. The memory
+    /// limit can fall below the setting after that was checked, so it caps the setting.
+    pub fn idempotency_bytes(&self, memory_limit: u64) -> u64 {
+        self.idempotency_memory.unwrap_or(memory_limit / IDEMPOTENCY_MEMORY_DIVISOR).min(memory_limit)
     }
 
     /// Lowers `memory-max` to the data that fits on a tmpfs whose size the plan has chosen, so that the

@@ -13,6 +13,8 @@ use crate::limits::{NODES_MAX, REQUEST_TIMEOUT_MAX, SYNC_WITHIN_MS_MAX};
 pub const LOG_SEGMENT_MIN: u64 = 1 << 20;
 /// The lowest memory limit, in bytes. Anything less is probably a size without its unit.
 pub const MEMORY_MAX_MIN: u64 = 8 << 20;
+/// The lowest limit for idempotency records, in bytes. It has room for about a hundred small ones.
+const IDEMPOTENCY_MEMORY_MIN: u64 = 16 << 10;
 /// The lowest limit on snapshot bytes sent in one second. With less, one chunk would take too long.
 pub const SNAPSHOT_RATE_MIN: u64 = 64 << 10;
 /// The number of heartbeats that must fit into the shortest election timeout, so that two may be lost.
@@ -35,6 +37,21 @@ const TCP_KEEPALIVE_MAX: u64 = 32_767 * SECOND;
 /// Validates `config`. Returns one message for each problem, naming the flags involved; empty if the
 /// configuration is valid.
 pub fn problems(config: &Config) -> Vec<String> {
+    let mut errors = problems_at_any_memory_limit(config);
+
+    if let Some(bytes) = config.idempotency_memory.filter(|&bytes| bytes > config.memory_max) {
+        let [given, limit] = [bytes, config.memory_max].map(format_size);
+        errors.push(format!(
+            "--idempotency-memory is {given}, but must be at most the memory limit of {limit}; choose a \
+             lower value, or raise --memory-max"
+        ));
+    }
+    errors
+}
+
+/// Like [`problems`], but compares no setting with the memory limit. A value that is set for the cluster is
+/// parsed without the limits of the nodes.
+pub(crate) fn problems_at_any_memory_limit(config: &Config) -> Vec<String> {
     let mut errors = Vec::new();
     check_identity(config, &mut errors);
     check_bootstrap(config, &mut errors);
@@ -129,6 +146,9 @@ fn check_sizes(config: &Config, errors: &mut Vec<String>) {
     check("--memory-max", config.memory_max, MEMORY_MAX_MIN..=64 * TIB, default.memory_max);
     if config.client_memory_max != 0 {
         check("--client-memory-max", config.client_memory_max, MIB..=64 * TIB, 512 * MIB);
+    }
+    if let Some(bytes) = config.idempotency_memory {
+        check("--idempotency-memory", bytes, IDEMPOTENCY_MEMORY_MIN..=64 * TIB, 256 * MIB);
     }
     check("--value-max", config.value_max as u64, KIB..=VALUE_BYTES_CEILING as u64, default.value_max as u64);
     check("--log-segment", config.log_segment, LOG_SEGMENT_MIN..=GIB, default.log_segment);
@@ -228,6 +248,22 @@ mod tests {
             problem(|c| c.heartbeat = 101).starts_with("--election-min (300ms) must be at least 3 times")
         );
         assert!(problem(|c| c.election_max = 300).starts_with("--election-min (300ms) must be below"));
+    }
+
+    #[test]
+    fn idempotency_memory_is_neither_tiny_nor_above_the_memory_limit() {
+        let refused = |bytes| problem(|c| c.idempotency_memory = Some(bytes));
+        assert!(refused(0).ends_with("but must be from 16KiB to 64TiB"));
+        assert!(refused(256).ends_with("did you mean 256MiB?"));
+        assert_eq!(
+            refused(5 * GIB),
+            "--idempotency-memory is 5GiB, but must be at most the memory limit of 4GiB; choose a lower \
+             value, or raise --memory-max"
+        );
+
+        for bytes in [16 * KIB, 4 * GIB] {
+            assert_eq!(problems(&Config { idempotency_memory: Some(bytes), ..good() }), Vec::<String>::new());
+        }
     }
 
     #[test]

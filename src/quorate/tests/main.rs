@@ -10,6 +10,7 @@ mod corrupt_data_dir;
 mod embedding;
 mod graceful_shutdown;
 mod http;
+mod idempotency_budget;
 mod import;
 mod invalid_values;
 mod json_output;

@@ -68,6 +68,7 @@ impl Status {
             memory_bytes: Some(self.storage.memory_bytes()),
             memory_max_bytes: Some(self.storage.config().memory_max),
             evicts: self.evicts(),
+            idempotency_used_percent: Some(self.idempotency_used_percent()),
             disk_bytes: Some(self.disk_bytes()),
             disk_free_bytes: disk.free_bytes,
             repairing: self.storage.replicas.repairs().into_iter().map(|need| need.group).collect(),
@@ -169,6 +170,13 @@ impl Status {
             .get()
             .is_some_and(|metadata| metadata.eviction_of(DEFAULT_NAMESPACE) != EvictionPolicy::None)
             && self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group))
+    }
+
+    /// Returns how much of its share the fullest user's idempotency records take in any group on this node.
+    fn idempotency_used_percent(&self) -> u64 {
+        let budget = self.requests.writer.admission.idempotency_budget();
+        let usages = self.storage.data_groups().map(|group| group.map().read().idempotency_usage(budget));
+        usages.map(|usage| usage.fullest_percent).max().unwrap_or(0)
     }
 
     /// Returns this node's disk usage. The snapshot size is cached, as the store may block on I/O.

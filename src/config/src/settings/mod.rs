@@ -300,6 +300,14 @@ pub const SETTINGS: &[Setting] = &[
         apply: |s, t| assign(&mut s.node.client_memory_max, size(t)),
     },
     Setting {
+        name: "idempotency-memory",
+        value: "SIZE",
+        default: Some("auto"),
+        help: "The part of --memory-max that idempotency records may use; at the limit, new requests with an \
+             idempotency key are refused. auto: a sixteenth",
+        apply: |s, t| assign(&mut s.node.idempotency_memory, (t != "auto").then(|| size(t)).transpose()),
+    },
+    Setting {
         name: "value-max",
         value: "SIZE",
         default: Some("64MiB"),

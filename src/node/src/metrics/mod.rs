@@ -39,6 +39,7 @@ impl NodeInner {
         self.disk_metrics(&mut scrape);
         transport_metrics(&self.storage.transport, &mut scrape);
         self.memory_metrics(&mut scrape);
+        self.idempotency_metrics(&mut scrape);
         self.backup_metrics(&mut scrape);
         scrape.encode() + &self.security.metrics()
     }
@@ -55,6 +56,25 @@ impl NodeInner {
         scrape.gauge("quorate_client_memory_max_bytes", help).value(clients.limit());
         let help = "Clients disconnected because client buffers exceeded their limit.";
         scrape.counter("quorate_evicted_clients_total", help).value(clients.evicted_clients());
+    }
+
+    fn idempotency_metrics(&self, scrape: &mut Scrape) {
+        let budget = self.requests.writer.admission.idempotency_budget();
+        let groups = self.storage.data_groups();
+        let usages: Vec<_> =
+            groups.map(|group| (group.id(), group.map().read().idempotency_usage(budget))).collect();
+
+        let bytes = usages.iter().map(|(group, usage)| (group, usage.bytes));
+        scrape.gauge("quorate_idempotency_bytes", "Bytes used by idempotency records.").by("group", bytes);
+
+        let budgets = usages.iter().map(|(group, _)| (group, budget));
+        let help = "Bytes that the idempotency records of all users may use.";
+        scrape.gauge("quorate_idempotency_budget_bytes", help).by("group", budgets);
+
+        let ratios = usages.iter().map(|(group, usage)| (group, usage.fullest_percent as f64 / 100.0));
+        let help = "The part of its share of that budget that the fullest user has taken; at 1, its new \
+             requests with an idempotency key are refused.";
+        scrape.gauge("quorate_idempotency_used_ratio", help).by("group", ratios);
     }
 
     fn backup_metrics(&self, scrape: &mut Scrape) {

@@ -17,7 +17,6 @@ use quorate_config::resource_plan::log_cache_bytes;
 use quorate_group::{Batch, Group};
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::NamespaceId;
-use quorate_primitives::limits::IDEMPOTENCY_MEMORY_DIVISOR;
 use quorate_primitives::{GroupId, NodeId};
 use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
@@ -278,7 +277,7 @@ impl Admission {
         } else {
             self.router.storage.memory_limit()
         };
-        let node_budget = memory_limit / IDEMPOTENCY_MEMORY_DIVISOR;
+        let node_budget = self.router.storage.config().idempotency_bytes(memory_limit);
 
         let groups_per_node = self.router.metadata.with(|metadata| {
             let replicas: usize = metadata.groups.values().map(BTreeSet::len).sum();

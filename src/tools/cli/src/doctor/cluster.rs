@@ -19,6 +19,8 @@ const MEMORY_USED_MAX: u64 = 80;
 /// The nearly-full threshold, in percent of the memory limit, for a node with an eviction policy. Above it,
 /// eviction is not freeing enough memory.
 const EVICTING_MEMORY_USED_MAX: u64 = 98;
+/// The percentage of a user's share of the budget for idempotency records that counts as nearly full.
+const IDEMPOTENCY_NEARLY_FULL: u64 = 80;
 /// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
 /// responses' network latency.
 const CLOCKS_APART_MAX_MS: u64 = 1_000;
@@ -42,6 +44,7 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
         surplus_groups(cluster),
         disk(cluster),
         memory(cluster),
+        idempotency(cluster),
         planned(cluster, groups),
         repair(nodes),
         versions(cluster),
@@ -387,6 +390,24 @@ fn memory(cluster: &ClusterView) -> Vec<Finding> {
         }
     }
     check.or_passed("every node has enough free memory, or evicts keys")
+}
+
+/// Reports a nearly full budget for idempotency records. All replicas have the same records, so one finding
+/// names the fullest node.
+fn idempotency(cluster: &ClusterView) -> Vec<Finding> {
+    let mut check = Check::new("idempotency");
+    let usages = cluster.nodes.iter().filter_map(|node| Some((node.idempotency_used_percent?, node.id)));
+
+    if let Some((percent, node)) = usages.max().filter(|(percent, _)| *percent >= IDEMPOTENCY_NEARLY_FULL) {
+        let detail = format!(
+            "a user's idempotency records take {percent}% of its share on node {node}; from 100% on, its new \
+             requests with an idempotency key are refused"
+        );
+        let hint = "raise the budget (quorate config set idempotency-memory), or let clients state a shorter \
+             validity in X-Quorate-Valid-Until-Ms";
+        check.problem(detail, needing_quorum(cluster, hint));
+    }
+    check.problems
 }
 
 /// Compares each node's memory usage with the estimate of `quorate plan` for its keys.
