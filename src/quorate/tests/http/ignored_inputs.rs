@@ -18,6 +18,7 @@ const HEADERS: &[&[(&str, &str)]] = &[
     &[("X-Quorate-Key", "?")],
     &[("X-Quorate-Unknown", "1")],
     &[("Content-Range", "bytes 0-0/9")],
+    &[("X-Quorate-Valid-Until-Ms", "1")],
     &[("Idempotency-Key", "")],
     &[("Idempotency-Key", "a"), ("Idempotency-Key", "b")],
 ];

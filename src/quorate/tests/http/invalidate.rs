@@ -1,10 +1,8 @@
-//! Invalidation by tag and prefix, idempotency keys, and negative caching.
+//! Invalidation by tag and prefix, and negative caching.
 
 use serde_json::json;
 
 use crate::support::{Cluster, Redis, eventually};
-
-const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalidation_by_tag_or_prefix_is_immediate() {
@@ -45,34 +43,6 @@ async fn invalidation_by_tag_or_prefix_is_immediate() {
         .post("/v1/invalidate", &json!({ "ns": "x", "tags": ["a"] }).to_string())
         .await
         .not_applied(404, "unknown-namespace");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_with_idempotency_key_returns_the_original_response() {
-    let cluster = Cluster::of(3).await;
-    let [client, other] = [cluster.client(0), cluster.client(1)];
-    let path = "/v1/kv/default/hits";
-    let named = [(IDEMPOTENCY_KEY, "\"a1\"")];
-    let incr = r#"{"op":"incr","init":0}"#;
-    let first = client.send("PATCH", path, &named, incr).await.json(200);
-    assert_eq!(first["value"], 1);
-    let again = other.send("PATCH", path, &[(IDEMPOTENCY_KEY, "a1")], incr).await.json(200);
-    assert_eq!((&again["value"], &again["version"]), (&first["value"], &first["version"]));
-    client.send("PATCH", path, &named, r#"{"op":"incr","by":2}"#).await.not_applied(422, "invalid-value");
-    let txn = r#"{"compare":[{"key":"hits","present":true}],"then":[{"op":"incr","key":"hits"}]}"#;
-    let done = client.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200);
-    assert_eq!(done["results"][0]["value"], 2);
-    assert_eq!(
-        other.send("POST", "/v1/txn", &[(IDEMPOTENCY_KEY, "a2")], txn).await.json(200)["results"][0]["value"],
-        2
-    );
-    assert_eq!(client.get(path).await.json(200)["value"], 2);
-    for path in ["/v1/batch", "/v1/redis"] {
-        client.send("POST", path, &named, r#"{"operations":[]}"#).await.not_applied(400, "bad-request");
-    }
-    let long = "x".repeat(300);
-    client.send("PATCH", path, &[(IDEMPOTENCY_KEY, &long)], incr).await.not_applied(400, "bad-request");
     cluster.stop().await;
 }
 

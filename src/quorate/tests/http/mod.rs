@@ -8,6 +8,7 @@ mod connections;
 mod csrf;
 mod fill_lease;
 mod health;
+mod idempotency;
 mod ignored_inputs;
 mod invalidate;
 mod kv;

@@ -62,7 +62,9 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
 #[ignore = "load: keeps every core busy"]
 async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
     for groups in GROUP_COUNTS {
-        let cluster = ThreeNodes::start(groups, &["--request-timeout=5s"]).await;
+        // Each group gets 16 MiB for its records, of which one user may take half.
+        let budget = format!("--idempotency-memory={}MiB", 16 * groups);
+        let cluster = ThreeNodes::start(groups, &["--request-timeout=5s", &budget]).await;
         let mut listener = cluster.redis_as(0, &cluster.token("listener", &["&* +@pubsub"]).await).await;
         for command in [&["SCRIPT", "LOAD", "return 1"][..], &["EVAL", "return 1", "0"], &["FCALL", "f", "0"]]
         {

@@ -1,0 +1,108 @@
+//! The memory that idempotency records may use.
+
+use serde_json::json;
+
+use super::{CLUSTER_TIME, Keyed, cluster_time_ms, entry, is_stored};
+use crate::support::{AuthCluster, Client, Cluster, HttpResponse, eventually};
+
+async fn cluster_with_budget(groups: u32, bytes: u64) -> Cluster {
+    Cluster::single_with(|config| (config.groups, config.idempotency_memory) = (groups, Some(bytes))).await
+}
+
+/// Fills a small budget with records that are kept for `kept_ms`. Returns the response to the next request.
+async fn fill_budget(client: &Client, kept_ms: u64) -> HttpResponse {
+    let increments = vec![json!({"op": "incr", "key": "n", "init": 0}); 300];
+    let batch = Keyed::new("fill", "POST", "/v1/batch", json!({ "operations": increments }));
+    batch.valid_until(cluster_time_ms(client).await + kept_ms).unstored(client).await.json(200);
+
+    Keyed::increment("next", "n").unstored(client).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_budget_refuses_only_new_requests_that_have_no_reserve() {
+    let cluster = cluster_with_budget(1, 16 << 10).await;
+    let client = cluster.client(0);
+    let lock = "/v1/locks/default/job";
+    let owner = r#"{"owner":"ann","ttl_ms":600000}"#;
+    let fence = client.put(lock, owner).await.json(200)["fence"].take();
+    let early = Keyed::increment("early", "n");
+    let first = early.stored(client).await;
+
+    let refused = fill_budget(client, 600_000).await;
+    let problem = refused.not_applied(429, "queue-full");
+    assert!(problem["detail"].as_str().unwrap().contains("--idempotency-memory"), "{problem}");
+    let other_lock = Keyed::new("acquire", "PUT", "/v1/locks/default/other", owner);
+    other_lock.unstored(client).await.not_applied(429, "queue-full");
+
+    early.assert_replays(client, &first).await;
+    client.patch("/v1/kv/default/n", super::INCREMENT).await.json(200);
+    for request in [
+        Keyed::new("renew", "PUT", lock, owner),
+        Keyed::new("fenced", "PUT", lock, json!({"owner": "ann", "ttl_ms": 600_000, "fence": fence})),
+        Keyed::new("release", "DELETE", &format!("{lock}?owner=ann"), ""),
+        Keyed::new("delete", "DELETE", "/v1/kv/default/n", ""),
+    ] {
+        request.stored(client).await.json(200);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for records to expire"]
+async fn full_budget_accepts_a_request_after_the_time_in_retry_after() {
+    let cluster = cluster_with_budget(1, 16 << 10).await;
+    let client = cluster.client(0);
+    let refused = fill_budget(client, 5_000).await;
+    let wait_ms = refused.not_applied(429, "queue-full")["retry_after_ms"].as_u64().unwrap();
+    let wait_s: u64 = refused.header("retry-after").parse().unwrap();
+    assert!(wait_s == wait_ms.div_ceil(1_000) && wait_s <= 6, "{refused:?}");
+
+    let due_ms = refused.header(CLUSTER_TIME).parse::<u64>().unwrap() + 1_000 * wait_s;
+    eventually("the time has passed", async || (cluster_time_ms(client).await >= due_ms).then_some(())).await;
+    Keyed::increment("next", "n").stored(client).await.json(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_that_is_too_large_to_store_is_still_executed_only_once() {
+    let cluster = cluster_with_budget(3, 96 << 10).await;
+    let client = cluster.client(0);
+    let value = "x".repeat(64 << 10);
+
+    // A record does not contain the value that was written.
+    let put = Keyed::new("put", "PUT", "/v1/kv/default/a", json!({ "value": value }));
+    put.stored(client).await.json(201);
+
+    // The first counter is in the group of the value, and the second in another one.
+    for counter in ["{a}n", "b"] {
+        let (get, increment) =
+            (json!({"op": "get", "key": "a"}), json!({"op": "incr", "key": counter, "init": 0}));
+        for (name, then) in [("get-first", [&get, &increment]), ("get-last", [&increment, &get])] {
+            let request =
+                Keyed::new(&format!("{name}-{counter}"), "POST", "/v1/txn", json!({ "then": then }));
+            let values = super::each(&request.unstored(client).await.json(200), "value");
+            assert!(values.as_array().unwrap().contains(&json!(value)));
+
+            assert_eq!(request.send(client).await.problem(413, "too-large")["outcome"], "unknown");
+        }
+        assert_eq!(entry(client, &counter.replace('{', "%7B").replace('}', "%7D")).await["value"], 2);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: many keys or requests"]
+async fn default_budget_takes_100_000_records_of_one_token_in_one_group() {
+    let secured = AuthCluster::single().await;
+    let (_, token) = secured.token("app", &["~* +@all -@admin"]).await;
+    secured.as_root("POST", "/v1/cluster/merge?wait=60s", "").await.json(200);
+    let increment = json!({"op": "incr", "key": "rate:ann", "init": 0, "ttl_ms": 60_000});
+    let body = json!({ "operations": vec![increment; 1_000] });
+
+    for number in 0..100 {
+        let batch = Keyed::new(&number.to_string(), "POST", "/v1/batch", &body);
+        let batch = batch.header("Authorization", format!("Bearer {token}"));
+        assert!(is_stored(&batch.send(secured.cluster.client(0)).await), "batch {number}");
+    }
+    secured.stop().await;
+}
