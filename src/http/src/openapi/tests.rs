@@ -129,7 +129,7 @@ fn every_constant_has_a_type() {
     }
 }
 
-/// This test also finds the tagged unions that get no discriminator by themselves, such as a derived enum,
+/// This test also finds the tagged unions that get no discriminator automatically, such as a derived enum,
 /// whose variants are not references.
 #[test]
 fn every_tagged_union_has_a_discriminator() {
