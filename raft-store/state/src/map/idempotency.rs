@@ -3,7 +3,8 @@
 
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::limits::{
-    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
+    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_RECORD_BYTES_MIN, IDEMPOTENCY_REMOVAL_MS,
+    IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
 };
 
 use super::{KeyLocation, Keyspace, TtlMap, Usage};
@@ -61,14 +62,22 @@ impl Keyspace {
             return Ok(());
         }
 
-        // By Markov's inequality, at most one in `n` records outlives `n` times their mean remaining time.
-        // That gives a time by which enough of them have expired, without a search through the expiry index.
-        let mean_expiry_ms = (own.deadlines_ms / u128::from(own.expiring.max(1))) as u64;
-        let mean_left_ms = mean_expiry_ms.saturating_sub(self.time_ms());
-        let wait_ms = (mean_left_ms.saturating_mul(own.bytes) / allowed_bytes).min(IDEMPOTENCY_TTL_MS);
-
-        let retry_after_ms = wait_ms + IDEMPOTENCY_REMOVAL_MS;
+        let retry_after_ms = self.time_until_below(own, allowed_bytes) + IDEMPOTENCY_REMOVAL_MS;
         Err(Rejection::IdempotencyBudgetFull { used_bytes: own.bytes, allowed_bytes, retry_after_ms })
+    }
+
+    /// Returns a time after which records with this usage certainly take less than `bytes`, in ms.
+    ///
+    /// The usage has the sum of the records' remaining times, so no search through the expiry index is
+    /// needed: at most `n` records can outlive the `n`th part of that sum (Markov's inequality).
+    fn time_until_below(&self, usage: Usage, bytes: u64) -> u64 {
+        // The records that expire first may be the smallest.
+        let must_expire = (usage.bytes + 1).saturating_sub(bytes).div_ceil(IDEMPOTENCY_RECORD_BYTES_MIN);
+        let may_remain = usage.expiring.saturating_sub(must_expire);
+
+        let now_total_ms = u128::from(usage.expiring) * u128::from(self.time_ms());
+        let left_total_ms = usage.deadlines_ms.saturating_sub(now_total_ms);
+        left_total_ms.div_ceil(u128::from(may_remain + 1)).min(IDEMPOTENCY_TTL_MS.into()) as u64
     }
 
     /// Returns the bytes that the records of one user may use, which is at least 1.

@@ -179,6 +179,27 @@ fn write_is_admitted_after_the_time_that_its_refusal_states() {
 }
 
 #[test]
+fn stated_wait_suffices_if_the_large_records_expire_last() {
+    let mut fixture = Fixture::new();
+    for number in 0..20 {
+        assert!(fixture.admits(keyed_for(1_000, ALICE, number, increment())));
+    }
+    fixture.run(set(&"v".repeat(7_500)));
+    for number in 20..22 {
+        assert!(fixture.admits(keyed(ALICE, number, Command::Get(Get::full(k())))));
+    }
+
+    let retried = keyed(ALICE, 1_000, set("small"));
+    let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) =
+        fixture.run_now(retried.clone())
+    else {
+        panic!("the write was not refused");
+    };
+    fixture.tick_for(retry_after_ms);
+    assert!(fixture.admits(retried), "after {retry_after_ms} ms");
+}
+
+#[test]
 fn records_are_never_candidates_for_eviction() {
     let mut fixture = Fixture::new();
     let bytes = fixture.fill_share(ALICE);
