@@ -304,8 +304,8 @@ impl Group {
         self.leadership.now_ms()
     }
 
-    /// Like [`Self::now_ms`], but `None` until this replica has led the group or heard from a leader. Before
-    /// that, its clock may lack the time for which the node was down.
+    /// Like [`Self::now_ms`], but `None` until this replica has led the group or received a leader's time.
+    /// Before that, its clock may lack the time for which the node was down.
     pub fn synchronized_ms(&self) -> Option<u64> {
         self.leadership.applied.clock.synchronized_ms()
     }

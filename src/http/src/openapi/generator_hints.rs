@@ -21,9 +21,15 @@ fn for_each_object(value: &mut Value, visit: &mut impl FnMut(&mut Map<String, Va
     match value {
         Value::Object(fields) => {
             visit(fields);
-            fields.values_mut().for_each(|field| for_each_object(field, visit));
+            for field in fields.values_mut() {
+                for_each_object(field, visit);
+            }
         }
-        Value::Array(items) => items.iter_mut().for_each(|item| for_each_object(item, visit)),
+        Value::Array(items) => {
+            for item in items {
+                for_each_object(item, visit);
+            }
+        }
         _ => {}
     }
 }

@@ -33,8 +33,8 @@ pub struct BatchWrite {
 }
 
 impl Node {
-    /// Returns the cluster time in ms, or `None` if this node has not heard from the meta group since it
-    /// started.
+    /// Returns the cluster time in ms, or `None` if this node has not received it from the meta group since
+    /// it started.
     ///
     /// This is the group time of the meta group. It begins at the Unix time of the cluster's first leader,
     /// and then follows the boot clocks, so it never goes back and ignores a step of a wall clock.
