@@ -212,7 +212,12 @@ async fn send_call(
         let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
-            FrameKind::Keepalive | FrameKind::Pong | FrameKind::Challenge | FrameKind::DuplicatedNodes => {}
+            // The peer treats this connection like a link, and sends statuses on it if it suspects this node.
+            FrameKind::Keepalive
+            | FrameKind::Pong
+            | FrameKind::Status
+            | FrameKind::Challenge
+            | FrameKind::DuplicatedNodes => {}
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),
             other => return Err(lost(CloseReason::Unexpected(other))),
         }
