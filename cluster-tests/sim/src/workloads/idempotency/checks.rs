@@ -120,7 +120,7 @@ pub(super) fn summary(requests: &[Arc<Request>]) -> String {
     }
 
     format!(
-        "of {writes} idempotent writes, {stored} have a stored result, which {refused} times is a refusal; \
+        "of {writes} idempotent writes, {stored} have a stored result, including {refused} refusals; \
          {replays} copies were replayed, and a group refused a late copy of {late} writes"
     )
 }
