@@ -14,6 +14,7 @@ mod backup;
 pub mod backup_repository;
 mod changes;
 mod cluster_node;
+mod cluster_time;
 mod configured;
 mod control_plane;
 mod followers;

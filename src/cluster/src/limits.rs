@@ -358,3 +358,5 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How far the meta group's last entry may lie before a stated time that a data group remembers, in ms.
+pub(crate) const CLUSTER_TIME_LAG_MS_MAX: u64 = 2_000;

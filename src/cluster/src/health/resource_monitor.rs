@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
+use crate::cluster_time;
 use crate::limits::{
     GAP_WARNING_INTERVAL, LINK_BROKEN_AFTER, MEMORY_RELEASE_BYTES_MAX, MEMORY_RELEASE_BYTES_MIN,
     MEMORY_RELEASE_DIVISOR, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
@@ -130,6 +131,7 @@ impl NodeMonitor {
             self.storage.watch_replicas();
             self.storage.close_diverged().await;
             self.storage.check_views();
+            cluster_time::log_if_behind(&self.storage, &self.requests);
             quorate_alloc::free_cached_blocks();
             quorate_alloc::measure_gaps();
             if Instant::now() >= next_warning && self.warn_of_gaps() {

@@ -3,17 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use futures_util::future::join;
 use quorate_api::error::Result;
 use quorate_api::idempotency::IdempotencyKey;
+use quorate_node::metadata::META_GROUP;
 use quorate_node::{Consistency, Read, WriteOk};
 use quorate_state::command::{Command, Condition, Incr, Rejection, Reply, Txn};
 use quorate_state::map::ValuePart;
+use tokio::time::{Instant, sleep};
 
 use super::fakes::{key, within};
 use super::harness::{LONG, TestCluster};
 use super::watch::rotate_slots_and_leaders;
+use crate::limits::CLUSTER_TIME_LAG_MS_MAX;
 
 fn incr(name: &str, by: i64) -> Command {
     Command::Incr(Incr { key: key(name), by, init: Some(0), ttl_ms: None, condition: Condition::None })
@@ -94,5 +98,25 @@ async fn idempotency_key_covers_one_request_in_any_groups() {
         let read = Read::new(key(name), Consistency::Linearizable, ValuePart::Full);
         let entry = cluster.at(3).read(read, within(LONG)).await.unwrap().entry.unwrap();
         assert_eq!((entry.version, &entry.value[..]), (written.version, &b"1"[..]));
+    }
+}
+
+/// After an outage in which the wall clock was set back, the cluster time resumes from the meta group's log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: waits until a record expires"]
+async fn meta_group_logs_the_cluster_time_once_a_stated_time_has_passed() {
+    let cluster = TestCluster::start().await;
+    let node = cluster.at(1);
+    let now_ms = node.cluster_time_ms().unwrap();
+    let valid_until_ms = now_ms + 3 * CLUSTER_TIME_LAG_MS_MAX;
+
+    let key = IdempotencyKey { name: "a".into(), valid_until_ms: Some(valid_until_ms), ..Default::default() };
+    assert!(node.write_idempotent(incr("k", 1), None, &key, within(LONG)).await.unwrap().is_stored);
+
+    let meta = node.storage().replicas.get(META_GROUP).unwrap();
+    let deadline = within(LONG);
+    while meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX < valid_until_ms {
+        assert!(Instant::now() < deadline, "the meta group has logged no entry");
+        sleep(Duration::from_millis(20)).await;
     }
 }

@@ -37,7 +37,7 @@ impl Node {
     /// it started.
     ///
     /// This is the group time of the meta group. It begins at the Unix time of the cluster's first leader,
-    /// and then follows the boot clocks, so it never goes back and ignores a step of a wall clock.
+    /// and then follows the boot clocks, so it ignores a step of a wall clock.
     pub fn cluster_time_ms(&self) -> Option<u64> {
         self.inner.storage.replicas.get(META_GROUP)?.synchronized_ms()
     }

@@ -1,0 +1,36 @@
+//! Keeps the cluster time in the meta group's log, while clients state times (`docs/design/idempotency.md`).
+//!
+//! After an outage of all nodes, the cluster time resumes from the meta group's last entry. If the wall clock
+//! has been set back meanwhile, it adds nothing for the time since. The meta group can be idle for days, so
+//! the cluster time would then lie before the times that the data groups remember, and they would refuse
+//! every request that states a time.
+
+use std::sync::Arc;
+
+use quorate_group::Batch;
+use quorate_node::metadata::META_GROUP;
+use quorate_node::requests::Requests;
+use quorate_node::storage::Storage;
+use quorate_primitives::task;
+use quorate_state::command::{Command, Forget};
+use tokio::time::Instant;
+
+use crate::limits::{CLUSTER_TIME_LAG_MS_MAX, RECONCILE_INTERVAL};
+
+/// Has the meta group log an entry, if a group that this node leads remembers a time well after its last one.
+pub(crate) fn log_if_behind(storage: &Storage, requests: &Arc<Requests>) {
+    let led = storage.data_groups().filter(|group| group.leads());
+    let remembered_ms = led.map(|group| group.map().read().expired_requests_until_ms()).max().unwrap_or(0);
+    let Some(meta) = storage.replicas.get(META_GROUP) else { return };
+    if remembered_ms <= meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX {
+        return;
+    }
+
+    // Every entry carries the time. This command changes nothing else, and a full node accepts it.
+    let batch = Batch::new(&[Command::Forget(Forget { ids: Vec::new() })]);
+    let writer = requests.writer.clone();
+    task::spawn(async move {
+        // After a failure, the next check tries again.
+        let _ = writer.write_group(META_GROUP, batch, Instant::now() + RECONCILE_INTERVAL).await;
+    });
+}
