@@ -66,7 +66,11 @@ impl Executor {
                 &context,
                 &mut reads.iter().map(|(key, part)| self.read(key, part)).collect::<Vec<_>>(),
             ),
-            Plan::Write { commands, builder } => {
+            Plan::Write { mut commands, builder } => {
+                // In a server, the node gives an idempotent command its budget.
+                if let [Command::Idempotent(once)] = &mut commands[..] {
+                    once.request.budget_bytes = u64::MAX;
+                }
                 builder.build(&context, commands.iter().map(|command| self.write(command)).collect())
             }
             Plan::Pop(pops, nothing) => {

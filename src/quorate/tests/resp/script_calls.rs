@@ -42,7 +42,8 @@ async fn flush_takes_effect_at_its_position_or_not_at_all() {
     let namespace = Namespace::new().await;
     let mut redis = namespace.redis().await;
     redis.call("SET old 1").await;
-    assert!(eval(&mut redis, "redis.call('FLUSHALL') error('no')").await.starts_with("-ERR user_script"));
+    let failed = eval(&mut redis, "redis.call('FLUSHALL') error('no')").await;
+    assert!(failed.starts_with("-ERR user_script"), "{failed}");
     redis.call("WATCH old").await;
     redis.call("SET old 2").await;
     assert!(!exec(&mut redis, &["FLUSHDB"]).await.contains("OK"));

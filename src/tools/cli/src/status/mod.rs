@@ -250,7 +250,8 @@ GROUP  LEADER  TERM  VOTERS  LEARNERS  SLOTS
             "id": 2, "http": "127.0.0.1:7071", "peer": "127.0.0.1:7170", "zone": "", "state": "down", "version": "",
             "leads": null, "replicas": null, "memory_bytes": null, "memory_max_bytes": null, "evicts": false,
             "disk_bytes": null, "disk_free_bytes": null, "repairing": [], "disk_full": null, "clock_ms": null,
-            "certificate_expires_ms": null, "seen": null, "diverged": [], "duplicate_addresses": [], "leaderless": [], "impaired_links": [],
+            "certificate_expires_ms": null, "seen": null, "diverged": [], "duplicate_addresses": [],
+            "idempotency_used_percent": null, "leaderless": [], "impaired_links": [],
         });
         assert_eq!(down, expected);
         let all = serde_json::to_value(cluster()).unwrap();
