@@ -39,8 +39,9 @@ async fn listings_reflect_earlier_writes_of_the_transaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flush_takes_effect_at_its_position_or_not_at_all() {
-    let namespace = Namespace::new().await;
-    let mut redis = namespace.redis().await;
+    // `FLUSHALL` reads the keys of all namespaces, which in a shared cluster include those of other tests.
+    let cluster = Cluster::single().await;
+    let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.call("SET old 1").await;
     let failed = eval(&mut redis, "redis.call('FLUSHALL') error('no')").await;
     assert!(failed.starts_with("-ERR user_script"), "{failed}");
