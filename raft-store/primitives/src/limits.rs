@@ -71,9 +71,6 @@ pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
 pub const IDEMPOTENCY_OWNER_DIVISOR: u64 = 64;
 /// One idempotency record may use one part in this many of the budget. A larger result is not stored.
 pub const IDEMPOTENCY_RECORD_DIVISOR: u64 = 4;
-/// The fewest bytes that an idempotency record uses, by the map's accounting: its key, its digest and the
-/// overhead of an entry with a TTL.
-pub const IDEMPOTENCY_RECORD_BYTES_MIN: u64 = 80;
 /// How long a group may take to remove idempotency records after they have expired, in ms.
 pub const IDEMPOTENCY_REMOVAL_MS: u64 = 250;
 /// When a group stores this many bytes of unacknowledged replies for one sender, it refuses the sender's

@@ -3,8 +3,7 @@
 
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::limits::{
-    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_RECORD_BYTES_MIN, IDEMPOTENCY_REMOVAL_MS,
-    IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
+    IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_REMOVAL_MS, IDEMPOTENCY_RESERVE_DIVISOR, IDEMPOTENCY_TTL_MS,
 };
 
 use super::{KeyLocation, Keyspace, TtlMap, Usage};
@@ -68,16 +67,12 @@ impl Keyspace {
 
     /// Returns a time after which records with this usage certainly take less than `bytes`, in ms.
     ///
-    /// The usage has the sum of the records' remaining times, so no search through the expiry index is
-    /// needed: at most `n` records can outlive the `n`th part of that sum (Markov's inequality).
+    /// The usage gives the sum of the remaining times of all bytes, so no search through the expiry index is
+    /// needed: fewer than `n` bytes can outlive the `n`th part of that sum (Markov's inequality).
     fn time_until_below(&self, usage: Usage, bytes: u64) -> u64 {
-        // The records that expire first may be the smallest.
-        let must_expire = (usage.bytes + 1).saturating_sub(bytes).div_ceil(IDEMPOTENCY_RECORD_BYTES_MIN);
-        let may_remain = usage.expiring.saturating_sub(must_expire);
-
-        let now_total_ms = u128::from(usage.expiring) * u128::from(self.time_ms());
+        let now_total_ms = u128::from(usage.bytes) * u128::from(self.time_ms());
         let left_total_ms = usage.deadlines_ms.saturating_sub(now_total_ms);
-        left_total_ms.div_ceil(u128::from(may_remain + 1)).min(IDEMPOTENCY_TTL_MS.into()) as u64
+        left_total_ms.div_ceil(bytes.into()).min(IDEMPOTENCY_TTL_MS.into()) as u64
     }
 
     /// Returns the bytes that the records of one user may use, which is at least 1.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use quorate_primitives::key::{DEFAULT_NAMESPACE, NamespaceId};
+use quorate_primitives::key::{DEFAULT_NAMESPACE, IDEMPOTENCY_RECORDS, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use super::leaf::EntrySummary;
@@ -30,13 +30,15 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have a deadline.
     pub expiring: u64,
-    /// The sum of the entries' deadlines, in ms of group time.
+    /// The sum of the entries' deadlines, in ms of group time. That of an idempotency record counts once for
+    /// each of its bytes, because their budget asks when enough bytes have expired.
     pub deadlines_ms: u128,
 }
 
 impl Usage {
-    fn one(EntrySummary { deadline, bytes, is_lock, .. }: EntrySummary) -> Self {
-        let deadlines_ms = deadline.map_or(0, u128::from);
+    fn one(namespace: NamespaceId, EntrySummary { deadline, bytes, is_lock, .. }: EntrySummary) -> Self {
+        let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
+        let deadlines_ms = deadline.map_or(0, |deadline| u128::from(deadline) * u128::from(weight));
         let lock_bytes = if is_lock { bytes } else { 0 };
         Self { keys: 1, bytes, lock_bytes, expiring: deadline.is_some().into(), deadlines_ms }
     }
@@ -120,12 +122,12 @@ impl UsageByNamespace {
 
     pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
         self.expiring_hashes += u64::from(size.field_deadline.is_some());
-        self.add_count(namespace, Usage::one(size));
+        self.add_count(namespace, Usage::one(namespace, size));
     }
 
     pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
         self.expiring_hashes -= u64::from(old.field_deadline.is_some());
-        self.subtract_count(namespace, Usage::one(old));
+        self.subtract_count(namespace, Usage::one(namespace, old));
     }
 
     pub(super) fn add_all(&mut self, other: &Self) {

@@ -200,6 +200,22 @@ fn stated_wait_suffices_if_the_large_records_expire_last() {
 }
 
 #[test]
+fn one_small_record_does_not_prolong_the_wait_for_large_ones() {
+    let mut fixture = Fixture::new();
+    fixture.run(set(&"v".repeat(7_500)));
+    assert!(fixture.admits(keyed_for(60_000, ALICE, 0, delete(Condition::Version(0)))));
+    for number in 1..3 {
+        assert!(fixture.admits(keyed_for(3_000, ALICE, number, Command::Get(Get::full(k())))));
+    }
+
+    let refusal = fixture.run_now(keyed(ALICE, 1_000, set("small")));
+    let Reply::Rejected(Rejection::IdempotencyBudgetFull { retry_after_ms, .. }) = refusal else {
+        panic!("not refused: {refusal:?}");
+    };
+    assert!((3_000..5_000).contains(&retry_after_ms), "{retry_after_ms} ms");
+}
+
+#[test]
 fn records_are_never_candidates_for_eviction() {
     let mut fixture = Fixture::new();
     let bytes = fixture.fill_share(ALICE);
