@@ -93,7 +93,7 @@ impl IdempotencyKey {
     }
 
     /// Returns the key of the record, for a request whose first key is `first`. Each write of a batch has its
-    /// own record, which its `position` tells apart.
+    /// own record, whose key depends on its `position`.
     pub fn record_key(&self, first: &Key, position: Option<usize>) -> Key {
         // Tokens whose numbers collide have one share in common. Owner 0 stands for a cluster without tokens.
         let owner = match self.caller {
@@ -178,7 +178,7 @@ pub fn idempotency_error(rejection: &Rejection) -> Option<Error> {
             Error::not_applied(ErrorKind::QueueFull, detail()).retry_after_ms(*retry_after_ms)
         }
         Rejection::EarlierWriteNotStored => Error::not_applied(ErrorKind::Timeout, detail()),
-        // This copy has changed nothing, but the client asks about its request.
+        // The outcome is unknown, because an earlier copy may have been applied, although this one was not.
         Rejection::RequestExpired => Error::unknown(ErrorKind::RequestExpired, detail()),
         Rejection::ResultNotStored => Error::unknown(ErrorKind::TooLarge, detail()),
         _ => return None,

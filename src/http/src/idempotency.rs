@@ -115,7 +115,7 @@ pub(crate) fn add_headers(node: &ClusterNode, response: &mut Response) {
     add_cluster_time(node, response);
 }
 
-/// Tells the client the cluster time, if this node knows it.
+/// Adds the header with the cluster time, if this node knows that time.
 pub(crate) fn add_cluster_time(node: &ClusterNode, response: &mut Response) {
     if let Some(time_ms) = node.cluster_time_ms() {
         response.headers_mut().insert(CLUSTER_TIME, HeaderValue::from(time_ms));

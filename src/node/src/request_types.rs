@@ -102,8 +102,8 @@ pub enum Order {
     PerGroup,
 }
 
-/// When a write may be acknowledged. A request can only ask for more than its namespace's replication mode,
-/// and never for less.
+/// When a write may be acknowledged. A request can require a stronger guarantee than its namespace's
+/// replication mode gives, but cannot weaken it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acknowledge {
     /// After the write is committed and applied, even in an `async` namespace. In a `sync` namespace, which

@@ -31,7 +31,7 @@ pub struct Usage {
     /// The number of entries that have a deadline.
     pub expiring: u64,
     /// The sum of the entries' deadlines, in ms of group time. That of an idempotency record counts once for
-    /// each of its bytes, because their budget asks when enough bytes have expired.
+    /// each of its bytes, so that a refusal can compute when enough bytes will have expired.
     pub deadlines_ms: u128,
 }
 

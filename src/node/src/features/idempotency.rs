@@ -1,4 +1,4 @@
-//! Executes idempotent writes, and tells the cluster time in which their validity is stated
+//! Executes idempotent writes, and reports the cluster time in which their validity is stated
 //! (`docs/design/idempotency.md`).
 
 use quorate_api::error::{Error, ErrorKind, Result};

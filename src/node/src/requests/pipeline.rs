@@ -138,10 +138,12 @@ impl Requests {
         let mut commands_max = BATCH_COMMANDS_MAX;
         let mut charge =
             if matches!(limit, ReplyLimit::ChargeClient) { current_client_buffer() } else { None };
+
         while first < writes.len() {
             let pending = (first..writes.len()).filter(|&index| results[index].is_none()).take(commands_max);
             let segment = self.router.with_metadata(|metadata| next_segment(metadata, writes, pending));
             let end = segment.as_ref().ok().and_then(|segment| segment.indexes.last()).unwrap_or(&first) + 1;
+
             let mut smaller = None;
             match segment {
                 Err(error) => results[first] = Some(Err(error)),
@@ -162,13 +164,16 @@ impl Requests {
                         self.write_to_groups(segment, writes, &mut results, deadline.at()).boxed().await;
                 }
             }
+
             let mut has_progressed = matches!(results[first], Some(Ok(_)));
             if let Some(Err(error)) = &results[first] {
-                // The commands for other groups must not pay for the wait until this one was given up.
+                // Extend the deadline, so that one unavailable group does not time out the commands for other
+                // groups.
                 has_progressed = self.is_outage(error);
                 smaller = self.limit_failure(error.clone(), writes, first..end, &mut results);
             }
             commands_max = smaller.unwrap_or(BATCH_COMMANDS_MAX.min(2 * commands_max));
+
             let mut new_bytes = 0;
             while let Some(Some(result)) = results.get(first) {
                 new_bytes += result.as_ref().map_or(0, |done| done.reply.data_bytes());
@@ -181,6 +186,7 @@ impl Requests {
             if let Some(charge) = &mut charge {
                 charge.set(reply_bytes);
             }
+
             if first == writes.len() {
                 break;
             }
@@ -201,6 +207,7 @@ impl Requests {
             }
             segment_started_at = Instant::now();
         }
+
         results.into_iter().map_while(identity).collect()
     }
 
