@@ -105,7 +105,7 @@ pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'st
         ErrorKind::UnknownToken => (S::NOT_FOUND, "unknown-token", "No such token"),
         ErrorKind::Unauthenticated => (S::UNAUTHORIZED, "unauthenticated", "Authentication required"),
         ErrorKind::Forbidden => (S::FORBIDDEN, "forbidden", "Permission denied"),
-        ErrorKind::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", "Hostname not allowed"),
+        ErrorKind::Misdirected => (S::MISDIRECTED_REQUEST, "misdirected", "Wrong hostname or cluster"),
         ErrorKind::RateLimited => (S::TOO_MANY_REQUESTS, "rate-limited", "Too many requests"),
         ErrorKind::NotFound => (S::NOT_FOUND, "not-found", "Unknown path"),
         ErrorKind::MethodNotAllowed => (S::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),

@@ -532,7 +532,8 @@ impl Status {
         let nodes = metadata.nodes.iter().map(|(&id, record)| (id, record.spec(id))).collect();
         let others = metadata.nodes.keys().filter(|&&node| node != self.storage.id);
         let health = others.filter_map(|&node| Some((node, self.health_of(node)?))).collect();
-        Ok(Topology { epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
+        let cluster_id = metadata.cluster_id.clone();
+        Ok(Topology { cluster_id, epoch: metadata.epoch, me: self.storage.id, nodes, slots, health })
     }
 
     fn health_of(&self, node: NodeId) -> Option<PeerHealth> {
@@ -592,6 +593,8 @@ fn view_from_metadata(metadata: &ClusterMetadata, group: u32, seen_by: NodeId) -
 /// The nodes of the cluster, and the slots that they serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
+    /// The random id assigned when the cluster was bootstrapped.
+    pub cluster_id: String,
     /// The epoch of the slot table.
     pub epoch: u64,
     /// The id of this node.

@@ -13,9 +13,11 @@ use quorate_node::errors::nothing_written;
 
 use crate::AppState;
 use crate::extract::Admitted;
+use crate::middleware::cluster_id;
 use crate::problem::{ApiError, ApiResult};
 use crate::query_string::Query;
 use crate::response::json;
+use crate::route::headers::{CLUSTER_ID, CLUSTER_TIME};
 use crate::route::parameters::VERBOSE;
 use crate::route::{JSON, Route, RouteAccess, Schema};
 
@@ -35,8 +37,8 @@ pub(super) fn routes() -> Vec<Route> {
                       disk is writable.",
             )
             .params(&[&VERBOSE])
-            .response(200, "The node is ready", &[&crate::route::headers::CLUSTER_TIME], &[text, checks])
-            .response(503, "The node is not ready", &[], &[checks])
+            .response(200, "The node is ready", &[&CLUSTER_ID, &CLUSTER_TIME], &[text, checks])
+            .response(503, "The node is not ready", &[&CLUSTER_ID, &CLUSTER_TIME], &[checks])
             .errors(&[ErrorKind::BadRequest, ErrorKind::NotReady]),
     ]
 }
@@ -53,11 +55,15 @@ async fn readyz(State(app): State<AppState>, Admitted { caller, query, .. }: Adm
         None => Err(Denied::Missing),
     };
 
-    let mut response = match (verbose, may_see) {
+    let readiness = match (verbose, may_see) {
         (true, Err(error)) => return Err(error.into()),
-        (false, Err(_)) => readiness(false, &without_details(app.node.status().ready()))?,
-        (_, Ok(())) => readiness(verbose, &app.node.status().ready())?,
+        (false, Err(_)) => readiness(false, &without_details(app.node.status().ready())),
+        (_, Ok(())) => readiness(verbose, &app.node.status().ready()),
     };
+
+    // A node that is not ready may still serve some keys, so its response has these headers too.
+    let mut response = readiness.into_response();
+    cluster_id::add(&app.node, &mut response);
     crate::idempotency::add_cluster_time(&app.node, &mut response);
     Ok(response)
 }

@@ -19,6 +19,7 @@ mod raw;
 mod redis;
 mod scan;
 mod tokens;
+mod topology;
 mod txn;
 mod watch;
 
@@ -50,7 +51,7 @@ pub(crate) const TAGS: [Tag; 10] = [
     (
         "cluster",
         "Cluster status, membership and long-running operations",
-        &[cluster::routes, cluster::node_routes, key_stats::routes, operations::routes],
+        &[cluster::routes, cluster::node_routes, topology::routes, key_stats::routes, operations::routes],
     ),
     (
         "groups",

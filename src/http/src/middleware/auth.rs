@@ -74,14 +74,14 @@ fn authorize(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result
         // A health probe with an invalid token must not consider the node dead.
         RouteAccess::Open | RouteAccess::Health => return Ok(authenticated.ok()),
         RouteAccess::Metrics if node.config().metrics_open => return Ok(authenticated.ok()),
-        RouteAccess::Metrics | RouteAccess::Admin | RouteAccess::Keys | RouteAccess::Commands => {}
+        _ => {}
     }
     let caller = authenticated?;
     match access {
         RouteAccess::Admin => caller.check_right(Right::Admin)?,
         RouteAccess::Metrics => caller.check_right(Right::Metrics)?,
         RouteAccess::Keys => caller.check_any_key()?,
-        RouteAccess::Commands | RouteAccess::Open | RouteAccess::Health => {}
+        RouteAccess::Authenticated | RouteAccess::Commands | RouteAccess::Open | RouteAccess::Health => {}
     }
     Ok(Some(caller))
 }

@@ -11,6 +11,7 @@ use quorate_api::error::{ErrorKind, Result};
 use quorate_node::deadline::Deadline;
 
 use crate::limits::EMPTY_BODY_BYTES_MAX;
+use crate::middleware::cluster_id::CLUSTER_ID;
 use crate::problem::bad_request;
 use crate::query_string::Query;
 use crate::request_body;
@@ -45,6 +46,11 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<()> {
         if !must_be_honoured(name) || (route.method == Method::GET && HARMLESS_ON_READS.contains(&name)) {
             continue;
         }
+        // Every request has been checked against the cluster id before it is routed.
+        if name == CLUSTER_ID {
+            continue;
+        }
+
         if !route.accepts_header(name) {
             let accepted = list(route, Location::Header);
             return Err(bad_request(format!(

@@ -4,6 +4,7 @@
 pub(crate) mod auth;
 pub(crate) mod body_queue;
 pub(crate) mod client_memory;
+pub(crate) mod cluster_id;
 pub(crate) mod csrf;
 pub(crate) mod inputs;
 pub(crate) mod linger;
@@ -61,8 +62,13 @@ impl InstrumentedRouter {
         let traced = start_trace(&request, operation, &id);
         let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
 
-        let checked =
+        // The cluster id is checked before the token, which another cluster would call invalid.
+        let mut checked =
             csrf::check(&request, is_read && !csrf::takes_lease(&request), self.allowed_hosts.as_ref());
+        if let Some(node) = &self.node {
+            checked = checked.and_then(|()| cluster_id::check(node, request.headers()));
+        }
+
         let handler = async {
             match checked {
                 Err(error) => crate::problem::ApiError(error).into_response(),

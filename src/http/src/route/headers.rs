@@ -37,6 +37,11 @@ pub(crate) const CLUSTER_TIME: HeaderSpec = sometimes(
     "The cluster time, as Unix time in milliseconds, from which `X-Quorate-Valid-Until-Ms` is computed. \
      Absent until the node has reached the meta group",
 );
+pub(crate) const CLUSTER_ID: HeaderSpec = sometimes(
+    "X-Quorate-Cluster-Id",
+    "string",
+    "The id of the node's cluster, as in `/v1/topology`. Absent until the node has joined a cluster",
+);
 pub(crate) const STORED: HeaderSpec = sometimes(
     "X-Quorate-Stored",
     "boolean",

@@ -33,6 +33,8 @@ pub enum RouteAccess {
     Health,
     /// Requires the `metrics` permission, unless the node's metrics are configured to be public.
     Metrics,
+    /// Requires valid credentials, whatever their permissions.
+    Authenticated,
     /// Requires the `admin` permission.
     Admin,
     /// Requires the permissions of the equivalent Redis commands, for the keys in the path, query or body.

@@ -51,6 +51,7 @@ fn rules(access: RouteAccess, pattern: &str, method: &str) -> (&'static [&'stati
     let reads = matches!(method, "GET" | "HEAD");
     match access {
         RouteAccess::Open | RouteAccess::Health => (&["metrics"], Vec::new()),
+        RouteAccess::Authenticated => (&["%R~user:* +get db=default"], Vec::new()),
         RouteAccess::Admin if pattern.ends_with("/functions") => {
             (&["admin ~* +@all"], vec!["~* +@all -@admin", "metrics"])
         }

@@ -22,6 +22,7 @@ mod rebalancing;
 mod redis;
 mod routing;
 mod scan;
+mod topology;
 mod ttl;
 mod txn;
 mod watch;

@@ -102,7 +102,8 @@ mod tests {
         };
         let nodes: BTreeMap<_, _> = (1..=3).map(|id| (id, spec(id))).collect();
         let range = ServedSlots { from: 10, to: 20, group: 1, leader, contact: leader, replicas: vec![1] };
-        Topology { epoch: 1, me: 1, nodes, slots: vec![range], health: BTreeMap::new() }
+        let cluster_id = "test".to_owned();
+        Topology { cluster_id, epoch: 1, me: 1, nodes, slots: vec![range], health: BTreeMap::new() }
     }
 
     #[test]

@@ -22,6 +22,7 @@ fn topology(third: PeerState) -> Topology {
     };
     let sign = |state| PeerHealth { state, contact_ms: 77 };
     Topology {
+        cluster_id: "test".to_owned(),
         epoch: 5,
         me: 1,
         nodes: (1..=3).map(|id| (id, spec(id))).collect(),
