@@ -27,7 +27,7 @@ def pytest_addoption(parser):
     add(
         "--clients",
         type=names,
-        default="redis-py,redis-py-asyncio,ioredis,node-redis,rust",
+        default="redis-py,redis-py-asyncio,ioredis,node-redis,python-http,python-http-asyncio,node-http,go,rust",
         help="packages: %(default)s",
     )
     add("--modes", type=names, default="standalone,cluster,sentinel", help="packages: %(default)s")

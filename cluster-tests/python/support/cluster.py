@@ -88,10 +88,11 @@ class Node(Process):
             )
         else:
             connection = http.client.HTTPConnection(self.endpoint, timeout=self.cluster.timeout_s)
+        headers = {"Content-Type": "application/json"}
+        if self.cluster.token:
+            headers["Authorization"] = f"Bearer {self.cluster.token}"
         with contextlib.closing(connection):
-            connection.request(
-                method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"}
-            )
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
             response = connection.getresponse()
             data = response.read()
         return response.status, json.loads(data) if "json" in response.getheader("Content-Type", "") else data
@@ -145,12 +146,14 @@ class Cluster:
         name="node",
         binary=None,
         tls=None,
+        token=None,
         timeout_s=WAIT_SECONDS_MAX,
     ):
         self.testbed = testbed
         self.name = name
         self.binary = binary or server_binary()
         self.tls = tls
+        self.token = token
         self.timeout_s = timeout_s
         self.nodes = [Node(self, number) for number in range(1, size + 1)]
         self.seeds = ",".join(f"{HOST}:{node.peer}" for node in self.nodes)

@@ -28,6 +28,21 @@ def server_binary(features="", release=False):
     return TARGET / ("release" if release else "debug") / "quorate"
 
 
+def workspace_binary(variable, path):
+    """Returns the binary that the environment variable names, or else one that `cargo test --workspace` builds.
+
+    A caller that sets QUORATE_BIN is in charge of all builds.
+    """
+    if binary := os.environ.get(variable):
+        return (ROOT / binary).resolve(strict=True)
+    if not os.environ.get("QUORATE_BIN"):
+        run("cargo", "test", "--locked", "--workspace", "--no-run", cwd=ROOT, timeout=None)
+
+    binary = TARGET / "debug" / path
+    assert binary.exists(), f"{binary} is missing: run `cargo test --workspace --no-run`, or set {variable}"
+    return binary
+
+
 def redis_server():
     program = os.environ.get("REDIS_SERVER", "redis-server")
     program = str(ROOT / program) if "/" in program else program

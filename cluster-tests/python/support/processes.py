@@ -112,6 +112,12 @@ class Process:
             self.popen.wait()
             self.popen = None
 
+    def pause(self):
+        self.popen.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        self.popen.send_signal(signal.SIGCONT)
+
     def stop(self):
         """Sends SIGTERM, and waits for a clean exit."""
         self.popen.terminate()

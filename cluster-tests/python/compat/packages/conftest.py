@@ -1,12 +1,78 @@
-"""The packages' own tests run in copies without the sources, so that they can only import what was installed."""
+"""The drivers of the selected clients, and the installed packages.
 
+The packages' own tests run in copies without the sources, so that they can only import what was installed.
+"""
+
+import asyncio
 import shutil
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
+from compat.packages.harness import HTTP_CLIENTS, Origin, Target
 from support import ROOT
+from support.prerequisites import workspace_binary
 
+HERE = Path(__file__).parent
 SOURCES = ROOT / "src/clients"
+# Each failover scenario of each target may block a thread with a command at the same time.
+THREADS_MAX = 64
+
+
+@pytest.fixture(scope="module")
+def loop():
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_default_executor(ThreadPoolExecutor(THREADS_MAX))
+        yield runner
+
+
+@pytest.fixture(scope="module")
+def origin(loop):
+    origin = Origin()
+    loop.run(origin.start())
+    return origin
+
+
+@pytest.fixture(scope="session")
+def programs(request, options):
+    """The command that starts the driver of each selected client."""
+
+    def program_of(client):
+        if client == "rust":
+            return [workspace_binary("QUORATE_DRIVER", "examples/scenario_driver")]
+        installed = request.getfixturevalue("installed")
+        if client == "go":
+            return [installed / "go/driver"]
+        if client.startswith(("redis-py", "python-http")):
+            return [installed / "python/bin/python", HERE / "driver.py"]
+        return ["node", shutil.copy(HERE / "driver.mjs", installed / "node")]
+
+    return {client: program_of(client) for client in options.clients}
+
+
+@pytest.fixture(scope="session")
+def http_programs(programs):
+    if not programs.keys() & HTTP_CLIENTS:
+        pytest.skip("--clients names no HTTP client")
+    return {client: program for client, program in programs.items() if client in HTTP_CLIENTS}
+
+
+@pytest.fixture(scope="module")
+def targets(options, programs, cluster, origin, loop):
+    """The targets by client and mode. A target starts its drivers when it needs them."""
+    targets = {}
+    for client, program in programs.items():
+        for mode in {"standalone", *options.modes}:
+            targets[client, mode] = Target(client, mode, program, cluster.nodes, origin)
+    yield targets
+    for target in targets.values():
+        loop.run(target.close())
+
+
+@pytest.fixture(scope="module")
+def http_targets(http_programs, targets):
+    return [targets[client, "standalone"] for client in http_programs]
 
 
 @pytest.fixture

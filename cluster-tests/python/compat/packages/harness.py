@@ -1,14 +1,19 @@
 """The parts that surround a client package in a scenario: its driver process, a TCP proxy, and the origin."""
 
 import asyncio
+import inspect
 import itertools
 import json
 import re
 import socket
 import tempfile
+from pathlib import Path
 
+from compat.packages.endpoint import Endpoint
 from support import HOST
 from support.resp import Connection
+
+HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
 
 # The limit on every single step of a scenario.
 STEP_SECONDS_MAX = 45
@@ -16,8 +21,9 @@ STEP_SECONDS_MAX = 45
 LONG_MS = 60_000
 # A lease or lock of this length expires during a scenario, unless it is renewed.
 SHORT_MS = 3_000
+REPLY_BYTES_MAX = 64 << 20
 
-# The Rust client speaks HTTP, and the others RESP2 or RESP3.
+# These match HTTP, RESP2 and RESP3.
 REQUEST = re.compile(rb"(?i)CACHE\.GET| HTTP/1\.1\r\n")
 MISS_WITHOUT_LEASE = re.compile(rb"\*2\r\n(?:\$-1\r\n|_\r\n){2}|HTTP/1\.1 404")
 
@@ -71,6 +77,7 @@ class Proxy:
     async def start(self):
         self.server = await asyncio.start_server(self.serve, HOST, 0, backlog=1024)
         self.port = self.server.sockets[0].getsockname()[1]
+        self.url = f"http://{HOST}:{self.port}"
 
     async def serve(self, client_reader, client):
         node_reader, node = await asyncio.open_connection(HOST, self.target)
@@ -81,8 +88,7 @@ class Proxy:
             if self.delay_next_reply:
                 self.delay_next_reply = False
                 self.delayed[client] = bytearray()
-            # The Rust client would bypass the proxy if it learnt the nodes' addresses, so that request must fail.
-            node.write(data.replace(b"GET /v1/cluster", b"PATCH /v1/cluster"))
+            node.write(data)
 
         def on_reply(data):
             self.misses += len(MISS_WITHOUT_LEASE.findall(data))
@@ -168,7 +174,7 @@ class Call:
 
     def __init__(self, request):
         self.id = request["id"]
-        self.description = json.dumps(request)
+        self.description = json.dumps(request)[:500]
         self.reply = asyncio.get_running_loop().create_future()
 
     def __await__(self):
@@ -176,9 +182,13 @@ class Call:
         assert "error" not in reply, f"{self.description} failed: {reply}"
         return reply["ok"]
 
-    async def raises(self, *kinds):
+    async def raises(self, *kinds, outcome=None):
+        """Returns the reply, which must be one of these errors. With `outcome`, it must also have that outcome."""
         reply = await step(self.reply, self.description)
         assert reply.get("error") in kinds, f"{self.description}: expected the error {' or '.join(kinds)}, got {reply}"
+        if outcome:
+            equal(reply.get("outcome"), outcome, f"the outcome of {self.description} in {reply}")
+        return reply
 
 
 class Driver:
@@ -194,15 +204,26 @@ class Driver:
         # The packages log the failures that scenarios provoke, so the log is shown only if a scenario fails.
         self.log = tempfile.TemporaryFile()
         self.process = await asyncio.create_subprocess_exec(
-            *program, json.dumps(settings), stdin=pipe, stdout=pipe, stderr=self.log
+            *program, json.dumps(settings), stdin=pipe, stdout=pipe, stderr=self.log, limit=REPLY_BYTES_MAX
         )
         line = await step(self.process.stdout.readline(), "the driver to start")
         assert json.loads(line or "null") == {"ready": True}, f"the driver did not start: {self.end_of_log()}"
         self.reader = asyncio.create_task(self.read_replies())
 
-    def end_of_log(self):
+    def whole_log(self):
         self.log.seek(0)
-        return self.log.read()[-2000:].decode(errors="replace")
+        return self.log.read().decode(errors="replace")
+
+    def end_of_log(self):
+        return self.whole_log()[-2000:]
+
+    async def resources(self):
+        """Returns the numbers of the driver's file descriptors, threads and tasks."""
+        process = Path(f"/proc/{self.process.pid}")
+        return await self.send("resources") | {
+            "descriptors": len(list((process / "fd").iterdir())),
+            "threads": len(list((process / "task").iterdir())),
+        }
 
     async def read_replies(self):
         while line := await self.process.stdout.readline():
@@ -226,6 +247,9 @@ class Driver:
 
     def get_many(self, keys, **options):
         return self.send("get_many", keys=keys, **{"ttl_ms": 600_000, "wait_ms": LONG_MS, **options})
+
+    def incr(self, key, by=1, **options):
+        return self.send("kv_incr", key=key, by=str(by), **options)
 
     def lock(self, name, ttl_ms=LONG_MS, wait_ms=10_000):
         return self.send("lock", name=name, ttl_ms=ttl_ms, wait_ms=wait_ms)
@@ -259,6 +283,7 @@ class Target:
 
     def __init__(self, client, mode, program, nodes, origin):
         self.client = client
+        self.is_http = client in HTTP_CLIENTS
         self.mode = mode
         self.program = program
         self.nodes = nodes
@@ -269,22 +294,32 @@ class Target:
         return self.client if self.mode == "standalone" else f"{self.client} ({self.mode})"
 
     def port(self, node):
-        if self.client == "rust":
+        if self.is_http:
             return node.http
         return node.resp_cluster if self.mode == "cluster" else node.resp
 
     async def start_driver(self, ports, settings):
-        """Without `ports`, a standalone client connects through a proxy, and the others discover the nodes."""
+        """Without `ports` or `endpoints`, a standalone client connects through a proxy, and the others to all nodes.
+
+        A setting that is None is left to the client's default.
+        """
         proxy = None
-        if ports is None and self.mode == "standalone":
+        if ports is None and "endpoints" not in settings and self.mode == "standalone":
             proxy = Proxy(self.port(self.nodes[next(request_ids) % len(self.nodes)]))
             await proxy.start()
             ports = [proxy.port]
         addresses = [f"{HOST}:{port}" for port in ports or map(self.port, self.nodes)]
-        defaults = {"client": self.client, "mode": self.mode, "addresses": addresses, "origin": self.origin.url}
-        defaults |= {"service": "quorate", "lease_ms": LONG_MS, "timeout_ms": LONG_MS}
+
+        defaults = {"client": self.client, "origin": self.origin.url, "lease_ms": LONG_MS, "timeout_ms": LONG_MS}
+        if self.is_http:
+            # A busy machine must not cause hedges in the scenarios that count requests.
+            defaults |= {"endpoints": addresses, "hedge_delay_ms": LONG_MS}
+        else:
+            defaults |= {"mode": self.mode, "addresses": addresses, "service": "quorate"}
+        settings = {name: value for name, value in (defaults | settings).items() if value is not None}
+
         driver = Driver(proxy)
-        await driver.start(self.program, defaults | settings)
+        await driver.start(self.program, settings)
         return driver
 
     async def close(self):
@@ -306,11 +341,16 @@ class Scenario:
         self.reusable = []
         self.disposable = []
         self.closed_ports = []
+        self.servers = []
 
     async def command(self, *arguments):
         # The first node is the one that the failover scenarios kill.
-        [reply] = await pipeline(self.target.nodes[1], [arguments])
+        [reply] = await pipeline(self.target.nodes[-1], [arguments])
         return reply
+
+    async def api(self, method, path, body=None):
+        """Sends an HTTP request, independently of the client under test."""
+        return await asyncio.to_thread(self.target.nodes[-1].api, method, path, body)
 
     def name(self, suffix):
         return f"{self.prefix}:{suffix}"
@@ -325,6 +365,22 @@ class Scenario:
         driver.scenario = self
         (self.reusable if reusable else self.disposable).append(driver)
         return driver
+
+    async def client(self, *endpoints, **settings):
+        """Returns a new driver of an HTTP client, for these scripted endpoints or proxies."""
+        return await self.driver(endpoints=[endpoint.url for endpoint in endpoints], **settings)
+
+    async def endpoint(self, script=None, **options):
+        """Returns a scripted endpoint in front of the first node."""
+        return await self.serve(Endpoint(self.target.nodes[0].http, script, **options))
+
+    async def proxy(self, node):
+        return await self.serve(Proxy(node.http))
+
+    async def serve(self, server):
+        await server.start()
+        self.servers.append(server)
+        return server
 
     def closed_port(self):
         """Returns a port that refuses connections. It stays bound, so that no other process gets it."""
@@ -369,5 +425,39 @@ class Scenario:
         for load in self.loads:
             if not load.response.done():
                 load.fails()
-        for reserved in self.closed_ports:
-            reserved.close()
+        for resource in self.closed_ports + self.servers:
+            resource.close()
+
+
+async def perform(target, function, *arguments):
+    scenario = Scenario(target)
+    try:
+        result = await function(scenario, *arguments)
+    except Exception as error:
+        error.add_note(f"in {function.__name__} with {target}")
+        await scenario.close(passed=False)
+        raise
+    await scenario.close(passed=True)
+    if result:
+        print(f"{target}: {function.__name__}: {result}")
+
+
+async def finish_all(awaitables):
+    """Lets every scenario end before it reports the failures."""
+    assert awaitables, "no client supports the selected modes"
+    if errors := [error for error in await asyncio.gather(*awaitables, return_exceptions=True) if error]:
+        raise ExceptionGroup("scenarios failed", errors)
+
+
+def for_each_http_client(function):
+    """Makes a test of a scenario. Its arguments after the first are fixtures.
+
+    The scenarios mostly wait, so the clients run concurrently.
+    """
+    fixtures = list(inspect.signature(function).parameters)[1:]
+
+    def test(request, loop, http_targets):
+        arguments = [request.getfixturevalue(name) for name in fixtures]
+        loop.run(finish_all([perform(target, function, *arguments) for target in http_targets]))
+
+    return test

@@ -2,28 +2,19 @@
 
 import asyncio
 import functools
-import os
-import shutil
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
-from compat.packages.harness import STEP_SECONDS_MAX, Origin, Scenario, Target
+from compat.packages.harness import HTTP_CLIENTS, STEP_SECONDS_MAX, finish_all, perform
 from compat.packages.race import RACES, pipelined_renewals_do_not_undo_deletions
 from compat.packages.scenarios import FAILOVER_SCENARIOS, SCENARIOS
-from support import ROOT, TARGET
-from support.prerequisites import server_binary
-from support.processes import run, wait_until
+from support.processes import wait_until
 
-HERE = Path(__file__).parent
 HIT_COST_CALLS = 1_000
-# Each failover scenario of each target may block a thread with a command at the same time.
-THREADS_MAX = 64
 
 
 def modes_of(client, options):
-    return [mode for mode in options.modes if client != "rust" or mode == "standalone"]
+    return [mode for mode in options.modes if client not in HTTP_CLIENTS or mode == "standalone"]
 
 
 def pytest_generate_tests(metafunc):
@@ -36,71 +27,9 @@ def pytest_generate_tests(metafunc):
         metafunc.parametrize("client", options.clients)
 
 
-def rust_driver():
-    if driver := os.environ.get("QUORATE_DRIVER"):
-        return ROOT / driver
-    # A driver is taken from beside the server only if the caller has built both.
-    beside = server_binary().parent / "examples/scenario_driver"
-    if os.environ.get("QUORATE_BIN") and beside.exists():
-        return beside
-    run("cargo", "build", "--locked", "--workspace", "--example", "scenario_driver", cwd=ROOT, timeout=None)
-    return TARGET / "debug/examples/scenario_driver"
-
-
-@pytest.fixture(scope="module")
-def loop():
-    with asyncio.Runner() as runner:
-        runner.get_loop().set_default_executor(ThreadPoolExecutor(THREADS_MAX))
-        yield runner
-
-
-@pytest.fixture(scope="module")
-def targets(request, options, cluster, loop):
-    """The targets by client and mode. A target starts its drivers when it needs them."""
-
-    def program_of(client):
-        if client == "rust":
-            return [rust_driver()]
-        installed = request.getfixturevalue("installed")
-        if client.startswith("redis-py"):
-            return [installed / "python/bin/python", HERE / "driver.py"]
-        return ["node", shutil.copy(HERE / "driver.mjs", installed / "node")]
-
-    origin = Origin()
-    loop.run(origin.start())
-    targets = {}
-    for client in options.clients:
-        program = program_of(client)
-        for mode in {"standalone", *options.modes}:
-            targets[client, mode] = Target(client, mode, program, cluster.nodes, origin)
-    yield targets
-    for target in targets.values():
-        loop.run(target.close())
-
-
 @pytest.fixture
 def selected(targets, options):
     return [targets[client, mode] for client in options.clients for mode in modes_of(client, options)]
-
-
-async def perform(target, function, *arguments):
-    scenario = Scenario(target)
-    try:
-        result = await function(scenario, *arguments)
-    except Exception as error:
-        error.add_note(f"in {function.__name__} with {target}")
-        await scenario.close(passed=False)
-        raise
-    await scenario.close(passed=True)
-    if result:
-        print(f"{target}: {function.__name__}: {result}")
-
-
-async def finish_all(awaitables):
-    """Lets every scenario end before it reports the failures."""
-    assert awaitables, "no client supports the selected modes"
-    if errors := [error for error in await asyncio.gather(*awaitables, return_exceptions=True) if error]:
-        raise ExceptionGroup("scenarios failed", errors)
 
 
 def lead_all_groups(node):

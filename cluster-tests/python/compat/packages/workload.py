@@ -1,0 +1,162 @@
+"""Increments, compare-and-swaps and cross-group transactions that all clients make on the same keys, and their checks."""
+
+import asyncio
+import binascii
+import collections
+import itertools
+import json
+import time
+
+from compat.packages.harness import equal, until
+from compat.packages.values import decode_value, encode_value
+from support.processes import run
+
+COUNTER, REGISTER = "counter", "register"
+# A worker pauses for this long after each iteration, so that the clients leave CPU time for the nodes.
+PAUSE_SECONDS = 0.05
+
+
+def keys_in_two_groups(slots):
+    """Returns two keys in different groups, unless the cluster has only one."""
+    keys = [f"account-{index}" for index in range(100)]
+
+    def group_of(key):
+        slot = binascii.crc_hqx(key.encode(), 0) % 16_384
+        return next(span["group"] for span in slots if span["first"] <= slot <= span["last"])
+
+    return keys[0], max(keys[1:], key=lambda key: group_of(key) != group_of(keys[0]))
+
+
+class Workload:
+    """Each driver has a worker for each kind of write. Any error of a call fails the workload.
+
+    A transaction increments two accounts, which must therefore be equal in its result. The history has each account
+    as a counter of its own. If they are linearizable and always equal, the transactions are strictly serializable.
+    """
+
+    def __init__(self, drivers, slots):
+        self.drivers = drivers
+        self.accounts = keys_in_two_groups(slots)
+        self.history = []
+        self.writes = collections.Counter()
+        self.calls = collections.Counter()
+        self.longest_wait = collections.defaultdict(float)
+        self.iterations = {}
+        self.swap_ids = itertools.count()
+        self.is_stopping = False
+        self.workers = []
+
+    async def start(self):
+        driver = next(iter(self.drivers.values()))
+        span, result = await self.call(None, driver, "kv_set", key=REGISTER, value=encode_value("0"))
+        self.record(span, REGISTER, "set", {"value": "0", "ttl_ms": None}, written(result["version"]))
+
+        for client in self.drivers:
+            for work in (self.increment, self.swap, self.transact):
+                self.iterations[client, work] = 0
+                self.workers.append(asyncio.create_task(self.keep_working(client, work)))
+
+    async def keep_working(self, client, work):
+        while not self.is_stopping:
+            try:
+                await work(client, self.drivers[client])
+            except Exception as error:
+                error.add_note(f"with {client}")
+                raise
+            self.iterations[client, work] += 1
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    async def progress(self, iterations):
+        """Returns when every worker has completed this many further iterations."""
+        goals = {worker: count + iterations for worker, count in self.iterations.items()}
+
+        def has_progressed():
+            for worker in self.workers:
+                if worker.done():
+                    worker.result()
+            return all(self.iterations[worker] >= goal for worker, goal in goals.items())
+
+        await until(has_progressed, f"{iterations} more iterations of every worker")
+
+    async def stop(self):
+        self.is_stopping = True
+        await asyncio.gather(*self.workers)
+
+    def cancel(self):
+        for worker in self.workers:
+            worker.cancel()
+
+    async def call(self, client, driver, op, **fields):
+        """Returns the times of the call and of its return, and its result."""
+        start = time.monotonic_ns()
+        result = await driver.send(op, **fields)
+        end = time.monotonic_ns()
+
+        self.calls[client] += 1
+        self.longest_wait[client, op] = max(self.longest_wait[client, op], (end - start) / 1e9)
+        return {"call_ns": start, "return_ns": end}, result
+
+    def record(self, span, key, op, request, result):
+        # No call has an unknown outcome, so the checker does not need to know which worker made it.
+        caller = {"client": len(self.history), "process": len(self.history), "node": 0}
+        self.history.append(
+            caller | span | {"key": key, "op": op, "in": request, "out": result, "outcome": "ok", "time_ms": None}
+        )
+
+    async def read(self, client, driver, key):
+        span, entry = await self.call(client, driver, "kv_get", key=key)
+        seen = {"value": str(decode_value(entry["value"])), "version": int(entry["version"])}
+        self.record(span, key, "get", "linearizable", {"read": seen})
+        return seen["value"], seen["version"]
+
+    async def increment(self, client, driver):
+        span, value = await self.call(client, driver, "kv_incr", key=COUNTER, by="1")
+        self.record(span, COUNTER, "incr", {"by": 1}, written(value=value))
+        self.writes[COUNTER] += 1
+
+    async def swap(self, client, driver):
+        """The register has the number of successful swaps, and a suffix that makes each value unique."""
+        old, version = await self.read(client, driver, REGISTER)
+        new = f"{count_in(old) + 1}/{next(self.swap_ids)}"
+        span, result = await self.call(
+            client, driver, "kv_cas", key=REGISTER, version=str(version), value=encode_value(new)
+        )
+        output = written(result["version"]) if result else {"mismatch": {"current": None}}
+        self.record(span, REGISTER, "cas", {"expect": {"version": version}, "value": new}, output)
+        self.writes[REGISTER] += bool(result)
+
+    async def transact(self, client, driver):
+        operations = [{"op": "incr", "key": key, "by": "1"} for key in self.accounts]
+        span, result = await self.call(client, driver, "kv_txn", compare=[], then=operations, **{"else": []})
+        first, second = result["results"]
+        assert result["succeeded"] and "ok" in first and first == second, f"a transaction is not atomic: {result}"
+        for key in self.accounts:
+            self.record(span, key, "incr", {"by": 1}, written(value=first["ok"]))
+            self.writes[key] += 1
+
+    async def check(self, checker, directory):
+        """Checks that each acknowledged write was applied exactly once, and that the history is linearizable."""
+        driver = next(iter(self.drivers.values()))
+        for key, count in self.writes.items():
+            value, _ = await self.read(None, driver, key)
+            equal(count_in(value), count, f"the number of writes to {key}")
+
+        file = directory / "history.log"
+        operations = sorted(self.history, key=lambda operation: operation["call_ns"])
+        file.write_text("".join(json.dumps(operation) + "\n" for operation in operations))
+        await asyncio.to_thread(run, checker, "check", file)
+
+    def report(self):
+        lines = []
+        for client in self.drivers:
+            waits = [f"{op} {self.longest_wait[client, f'kv_{op}']:.2f} s" for op in ("get", "incr", "cas", "txn")]
+            lines.append(f"  {client}: {self.calls[client]} calls, longest waits: {', '.join(waits)}")
+        return "\n".join(lines)
+
+
+def count_in(value):
+    return int(value.split("/")[0])
+
+
+def written(version=None, value=None):
+    return {"written": {"version": version and int(version), "created": None, "value": value}}
