@@ -1,0 +1,101 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"sort"
+	"time"
+
+	"example.com/quorate"
+)
+
+var errLoad = errors.New("the origin has failed")
+
+var originClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+
+func (d *driver) getOrLoad(r request) (any, error) {
+	options := quorate.LoadOptions{
+		TTL:       duration(orElse(r.TTLMs, 0)),
+		Tags:      r.Tags,
+		AbsentTTL: zeroDisables(r.AbsentTTLMs),
+		Refresh:   duration(r.RefreshMs),
+		Wait:      zeroDisables(r.WaitMs),
+		FailOpen:  r.FailOpen,
+		Lease:     duration(d.config.LeaseMs),
+		LoadMax:   duration(d.config.LoadMaxMs),
+	}
+
+	if r.Lossy {
+		value, err := quorate.GetOrLoad(ctx, d.client, string(r.Key), options, func(context.Context) (any, error) {
+			_, err := d.load(r)
+			return map[int][2]int{1: {1, 2}}, err
+		})
+		return fmt.Sprintf("%#v", value), err
+	}
+
+	value, err := quorate.GetOrLoad(ctx, d.client, string(r.Key), options, func(context.Context) (json.RawMessage, error) {
+		return d.load(r)
+	})
+	if errors.Is(err, quorate.ErrAbsent) {
+		return nil, nil
+	}
+	return value, err
+}
+
+// zeroDisables converts a duration of the protocol, in which 0 disables a feature, to one in which 0 is the default.
+func zeroDisables(ms *int64) time.Duration {
+	if ms != nil && *ms == 0 {
+		return -1
+	}
+	return duration(orElse(ms, 0))
+}
+
+func (d *driver) load(r request) (json.RawMessage, error) {
+	body, err := json.Marshal(object{"id": r.ID, "keys": []key{r.Key}})
+	if err != nil {
+		return nil, err
+	}
+	response, err := originClient.Post(d.config.Origin+"/load", "application/json", bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return nil, errLoad
+	}
+
+	var values map[string]json.RawMessage
+	if err := json.NewDecoder(response.Body).Decode(&values); err != nil {
+		return nil, err
+	}
+	if value := values[string(r.Key)]; value != nil && string(value) != "null" {
+		return value, nil
+	}
+	return nil, quorate.ErrAbsent
+}
+
+// hitCost returns the median times of a read and of a hit of GetOrLoad, in microseconds.
+func (d *driver) hitCost(r request) (any, error) {
+	var reads, hits []float64
+	for len(reads) == 0 || len(reads) < r.Count {
+		start := time.Now()
+		if _, err := d.client.Get(ctx, string(r.Key)); err != nil {
+			return nil, err
+		}
+		reads = append(reads, time.Since(start).Seconds()*1e6)
+
+		start = time.Now()
+		if _, err := d.getOrLoad(r); err != nil {
+			return nil, err
+		}
+		hits = append(hits, time.Since(start).Seconds()*1e6)
+	}
+
+	sort.Float64s(reads)
+	sort.Float64s(hits)
+	return object{"get_us": reads[len(reads)/2], "hit_us": hits[len(hits)/2]}, nil
+}

@@ -1,0 +1,134 @@
+// The driver executes the scenarios' requests with the Go client: `driver CONFIG`, with JSON lines on stdio. The
+// README of the parent directory describes the protocol.
+package main
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"sync"
+	"time"
+
+	"example.com/quorate"
+)
+
+type config struct {
+	Origin       string   `json:"origin"`
+	Endpoints    []string `json:"endpoints"`
+	Namespace    string   `json:"namespace"`
+	Token        string   `json:"token"`
+	CAFile       string   `json:"ca_file"`
+	Discovery    bool     `json:"discovery"`
+	TimeoutMs    int64    `json:"timeout_ms"`
+	HedgeDelayMs int64    `json:"hedge_delay_ms"`
+	LeaseMs      int64    `json:"lease_ms"`
+	LoadMaxMs    int64    `json:"load_max_ms"`
+}
+
+type driver struct {
+	config  config
+	options quorate.Options
+	client  *quorate.Client
+	// handles has the locks and the watches, by the id of the request that has created them.
+	handles sync.Map
+}
+
+func newDriver(text string) (*driver, error) {
+	d := &driver{}
+	if err := json.Unmarshal([]byte(text), &d.config); err != nil {
+		return nil, err
+	}
+
+	d.options = quorate.Options{
+		Endpoints:  d.config.Endpoints,
+		Namespace:  d.config.Namespace,
+		Token:      quorate.NewToken(d.config.Token),
+		Discovery:  d.config.Discovery,
+		Timeout:    duration(d.config.TimeoutMs),
+		HedgeDelay: duration(d.config.HedgeDelayMs),
+	}
+	if d.config.CAFile != "" {
+		certificates, err := os.ReadFile(d.config.CAFile)
+		if err != nil {
+			return nil, err
+		}
+		d.options.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		if !d.options.TLS.RootCAs.AppendCertsFromPEM(certificates) {
+			return nil, fmt.Errorf("%s contains no certificate", d.config.CAFile)
+		}
+	}
+
+	var err error
+	d.client, err = quorate.New(d.options)
+	return d, err
+}
+
+// executeCopies returns the results of all copies, or the error of the first one that has failed.
+func (d *driver) executeCopies(r request) (any, error) {
+	if r.Copies == 0 {
+		return d.execute(r)
+	}
+
+	results, failures := make([]any, r.Copies), make([]error, r.Copies)
+	var copies sync.WaitGroup
+	for i := range results {
+		copies.Add(1)
+		go func(i int) {
+			defer copies.Done()
+			results[i], failures[i] = d.execute(r)
+		}(i)
+	}
+	copies.Wait()
+
+	for _, err := range failures {
+		if err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
+}
+
+func duration(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
+
+func main() {
+	if len(os.Args) != 2 {
+		log.Fatal("usage: driver CONFIG")
+	}
+	d, err := newDriver(os.Args[1])
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	var outputMutex sync.Mutex
+	output := json.NewEncoder(os.Stdout)
+	send := func(reply object) {
+		outputMutex.Lock()
+		defer outputMutex.Unlock()
+		if err := output.Encode(reply); err != nil {
+			log.Fatal(err)
+		}
+	}
+	send(object{"ready": true})
+
+	input := json.NewDecoder(os.Stdin)
+	for {
+		var r request
+		if err := input.Decode(&r); errors.Is(err, io.EOF) {
+			return
+		} else if err != nil {
+			log.Fatal(err)
+		}
+
+		go func() {
+			result, err := d.executeCopies(r)
+			reply := replyOf(r.Op, result, err)
+			reply["id"] = r.ID
+			send(reply)
+		}()
+	}
+}

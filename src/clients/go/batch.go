@@ -1,0 +1,165 @@
+package quorate
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+)
+
+// Result is the result of one operation of a batch or a transaction.
+type Result struct {
+	// Err is the failure of this operation, with its own outcome. OpGet and OpTouch of a missing key have ErrMiss.
+	Err error
+	// Entry is the entry that OpGet has read. After OpSet, OpIncrement and OpTouch, it has the new Version and TTL.
+	Entry
+	// Counter is the new value after OpIncrement.
+	Counter int64
+	// Created is true if OpSet or OpIncrement has created the key.
+	Created bool
+	// Deleted is true if OpDelete has found the key.
+	Deleted bool
+}
+
+// Batch executes independent operations in one request, and returns a result for each, in their order. Each write
+// is applied at most once, but the batch is not atomic. Check the Err of every result: the call itself fails only
+// if the cluster has returned no results at all.
+func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
+	encoded, err := c.encodeOps(ops)
+	if err != nil || len(ops) == 0 {
+		return nil, err
+	}
+	r := newRequest(classOf(ops), http.MethodPost, "/v1/batch")
+	if err := r.setBody(object{"operations": encoded}); err != nil {
+		return nil, err
+	}
+
+	collected := batchResults{ops: ops}
+	r.routingKey = &ops[0].key
+	r.merge = collected.merge
+	r.decode = func(data []byte) (any, error) {
+		var body struct {
+			Results []resultBody `json:"results"`
+		}
+		if err := json.Unmarshal(data, &body); err != nil {
+			return nil, err
+		}
+		return decodeResults(ops, body.Results)
+	}
+
+	response, err := c.do(ctx, r)
+	if collected.results == nil {
+		return nil, err
+	}
+	return collected.finish(errors.Is(err, ErrUnknownOutcome) || (err == nil && response.mayBeApplied)), nil
+}
+
+// resultBody is an element of "results": a success or a problem.
+type resultBody struct {
+	entryBody
+	problem
+	Status int  `json:"status"`
+	Stored bool `json:"stored"`
+}
+
+// opResult is the result of an operation in one response.
+type opResult struct {
+	// success is the zero Result if there is a refusal.
+	success Result
+	refusal *Error
+	// isSettled marks the result of a write that no other attempt can change.
+	isSettled bool
+}
+
+func decodeResults(ops []Op, bodies []resultBody) ([]opResult, error) {
+	if len(bodies) != len(ops) {
+		return nil, fmt.Errorf("the response has %d results for %d operations", len(bodies), len(ops))
+	}
+
+	results := make([]opResult, len(ops))
+	for i, body := range bodies {
+		op, result := ops[i], &results[i]
+		if body.Status >= 300 {
+			result.refusal = body.toError(body.Status, nil)
+			result.isSettled = op.isWrite() && body.Stored
+			if !op.isWrite() {
+				result.refusal.Outcome = ""
+			}
+			continue
+		}
+
+		if !body.isComplete() {
+			return nil, fmt.Errorf("result %d has no version", i)
+		}
+		result.success = Result{Entry: body.entry(), Created: body.Created, Deleted: body.Deleted}
+		result.isSettled = op.isWrite()
+		if op.name == "incr" {
+			if err := json.Unmarshal(body.Value, &result.success.Counter); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return results, nil
+}
+
+func (r opResult) toResult(op Op) Result {
+	result := r.success
+	result.Key = op.key
+	if r.refusal != nil {
+		result.Err = r.refusal
+	}
+	return result
+}
+
+// batchResults combines the responses to the attempts of a batch.
+type batchResults struct {
+	ops     []Op
+	results []opResult
+}
+
+// merge adds a response. If the batch is not final, it returns the transient refusal with the longest wait.
+func (b *batchResults) merge(response *response) *Error {
+	if b.results == nil {
+		b.results = make([]opResult, len(b.ops))
+	}
+
+	var pending *Error
+	for i, next := range response.body.([]opResult) {
+		previous := b.results[i]
+		if previous.isSettled {
+			continue
+		}
+
+		// A refusal that is not stored describes only its own attempt, so an earlier unknown outcome remains.
+		if !next.isSettled && next.refusal != nil {
+			if previous.refusal != nil && previous.refusal.Outcome == ErrUnknownOutcome {
+				next.refusal.Outcome = ErrUnknownOutcome
+			}
+			if next.refusal.transient && (pending == nil || next.refusal.RetryAfter > pending.RetryAfter) {
+				pending = next.refusal
+			}
+		}
+		b.results[i] = next
+	}
+	if pending == nil {
+		return nil
+	}
+
+	// The outcome belongs to one operation, and must not count for the others.
+	refusal := *pending
+	refusal.Outcome = ""
+	return &refusal
+}
+
+// finish returns the results. mayBeApplied is true if an attempt without results has the outcome unknown.
+func (b *batchResults) finish(mayBeApplied bool) []Result {
+	results := make([]Result, len(b.ops))
+	for i, result := range b.results {
+		if mayBeApplied && b.ops[i].isWrite() && !result.isSettled {
+			result.refusal.Outcome = ErrUnknownOutcome
+		}
+		results[i] = result.toResult(b.ops[i])
+	}
+	return results
+}

@@ -1,0 +1,39 @@
+package quorate
+
+import (
+	"errors"
+	"sync/atomic"
+)
+
+// breaker spares the calls with LoadOptions.FailOpen their timeout while the cluster is unavailable.
+type breaker struct {
+	// failures counts the reads in a row that have found the cluster unavailable.
+	failures  atomic.Int64
+	isProbing atomic.Bool
+}
+
+func (b *breaker) record(err error) {
+	if errors.Is(err, ErrUnavailable) {
+		b.failures.Add(1)
+	} else if !errors.Is(err, ErrCanceled) {
+		b.failures.Store(0)
+	}
+}
+
+// hasOutage reports whether the breaker is open. If so, it reads the key in the background, to detect the recovery.
+func (c *Client) hasOutage(key string) bool {
+	b := &c.breaker
+	if b.failures.Load() < failuresBeforeBypass {
+		return false
+	}
+
+	if b.isProbing.CompareAndSwap(false, true) {
+		go func() {
+			defer b.isProbing.Store(false)
+			_, err := c.Get(c.lifetime, key)
+			b.record(err)
+			sleep(c.lifetime, backoffMax)
+		}()
+	}
+	return true
+}

@@ -1,0 +1,146 @@
+package quorate
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+)
+
+// Token is a credential. No format verb and no encoder shows it, even inside another struct.
+type Token struct {
+	// Reflection cannot look into a function, whereas it prints a string field even if that is not exported.
+	reveal func() string
+}
+
+// NewToken wraps the secret of a token. An empty secret means no token.
+func NewToken(secret string) Token {
+	if secret == "" {
+		return Token{}
+	}
+	return Token{func() string { return secret }}
+}
+
+// String returns a placeholder.
+func (Token) String() string { return "[redacted]" }
+
+// Options configures a Client. The zero value of each field selects its default.
+type Options struct {
+	// Endpoints are the nodes or load balancers, in order of preference. Each is a host with an optional port
+	// (7070), or an http or https URL with an optional path prefix. The default is 127.0.0.1:7070.
+	Endpoints []string
+	// Namespace is the namespace of all keys. The default is "default".
+	Namespace string
+	// Token authenticates the client.
+	Token Token
+	// TLS has the CAs (RootCAs) and the client certificate for https. By default, the system's CAs are trusted.
+	TLS *tls.Config
+	// Timeout is the time for a call, with all its attempts. The default is 5 seconds.
+	Timeout time.Duration
+	// HedgeDelay is the silence after which a call sends another attempt. The default is 300 ms. Raise it if the
+	// round trip to the cluster is longer than 100 ms.
+	HedgeDelay time.Duration
+	// VoterTimeout replaces Timeout for AddVoter and RemoveVoter. The default is 60 seconds.
+	VoterTimeout time.Duration
+	// Discovery makes the client learn the other nodes, and send each call to a node that stores its key.
+	Discovery bool
+}
+
+// Client is a client of one namespace of one cluster. It is safe for concurrent use.
+type Client struct {
+	options   Options
+	given     []*endpoint
+	transport *http.Transport
+
+	// lifetime ends when the client is closed. Background work runs in it.
+	lifetime context.Context
+	close    context.CancelFunc
+
+	clock     clusterClock
+	budget    hedgeBudget
+	discovery discovery
+	flights   flights
+	breaker   breaker
+}
+
+// New checks the options, and fails with ErrInvalid if one is wrong. It does not connect, so it succeeds even if
+// the cluster is down.
+func New(options Options) (*Client, error) {
+	if options.Timeout < 0 || options.HedgeDelay < 0 || options.VoterTimeout < 0 {
+		return nil, invalid("Timeout (%v), HedgeDelay (%v) and VoterTimeout (%v) must not be negative",
+			options.Timeout, options.HedgeDelay, options.VoterTimeout)
+	}
+	if options.Token.reveal != nil && !isPrintableASCII(options.Token.reveal()) {
+		return nil, invalid("the token must be printable ASCII; check it for a trailing newline")
+	}
+
+	options.Timeout = orDefault(options.Timeout, defaultTimeout)
+	options.HedgeDelay = orDefault(options.HedgeDelay, defaultHedgeDelay)
+	options.VoterTimeout = orDefault(options.VoterTimeout, defaultVoterTimeout)
+	if options.Namespace == "" {
+		options.Namespace = "default"
+	}
+	if len(options.Endpoints) == 0 {
+		options.Endpoints = []string{defaultEndpoint}
+	}
+
+	c := &Client{options: options}
+	for _, text := range options.Endpoints {
+		base, err := parseEndpoint(text)
+		if err != nil {
+			return nil, err
+		}
+		if c.givenEndpoint(base) == nil {
+			c.given = append(c.given, &endpoint{base: base})
+		}
+	}
+
+	// A bare transport follows no redirect, and uses no proxy. It speaks only HTTP/1.1, in which a cancelled
+	// attempt closes its connection, so that no later call is sent into a connection that has gone silent.
+	tlsConfig := options.TLS.Clone()
+	if tlsConfig != nil {
+		tlsConfig.NextProtos = nil
+	}
+	c.transport = &http.Transport{
+		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
+		TLSClientConfig:     tlsConfig,
+		TLSHandshakeTimeout: connectTimeout,
+		MaxIdleConnsPerHost: idleConnectionsMax,
+		IdleConnTimeout:     idleTimeout,
+		DisableCompression:  true,
+	}
+
+	c.lifetime, c.close = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Close ends all calls and watches with ErrCanceled, and closes the connections. Locks are no longer renewed, and
+// are reported as lost, so release them first.
+func (c *Client) Close() {
+	c.close()
+	c.transport.CloseIdleConnections()
+}
+
+// String returns the endpoints and the namespace.
+func (c *Client) String() string {
+	bases := make([]string, len(c.given))
+	for i, given := range c.given {
+		bases[i] = given.base
+	}
+	return fmt.Sprintf("quorate.Client(%s, namespace %q)", strings.Join(bases, " "), c.options.Namespace)
+}
+
+// GoString returns the same text as String.
+func (c *Client) GoString() string { return c.String() }
+
+func (c *Client) givenEndpoint(base string) *endpoint {
+	for _, given := range c.given {
+		if given.base == base {
+			return given
+		}
+	}
+	return nil
+}

@@ -1,0 +1,3 @@
+module example.com/quorate
+
+go 1.19

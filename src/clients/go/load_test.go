@@ -1,0 +1,49 @@
+package quorate
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+var (
+	miss         = refuse(404, ErrMiss, "")
+	missAndLease = refuse(404, ErrMiss, "", headerFill, "12")
+)
+
+func loadAnn(context.Context) (string, error) { return "Ann", nil }
+
+// net/http would replay the read with ?fill=, because it breaks on a connection that was used before.
+func TestBrokenFillReadStartsAgainWithAPlainRead(t *testing.T) {
+	node := newNode(t, miss, breakConnection, miss, missAndLease, refuse(412, ErrVersionMismatch, ErrNotApplied))
+	name, err := GetOrLoad(background, newClient(t, Options{}, node), "k", LoadOptions{}, loadAnn)
+	succeeds(t, err)
+	equal(t, "the value after a refused fill", name, "Ann")
+
+	var hasFill []bool
+	for _, request := range node.received() {
+		hasFill = append(hasFill, strings.Contains(request.uri, "fill="))
+	}
+	equal(t, "the requests with ?fill=", hasFill, []bool{false, true, false, true, false})
+}
+
+func TestCachedValueOfAnotherTypeIsNotReplaced(t *testing.T) {
+	node := newNode(t, respond(200, counterResponse))
+	_, err := GetOrLoad(background, newClient(t, Options{}, node), "k", LoadOptions{}, loadAnn)
+	failsWith(t, err, ErrDecode)
+	equal(t, "the requests", len(node.received()), 1)
+}
+
+func TestPanicOfTheLoaderReleasesTheLease(t *testing.T) {
+	released := make(chan string, 1)
+	client := newClient(t, Options{}, newNode(t, miss, missAndLease, func(_ http.ResponseWriter, r *http.Request) {
+		released <- r.Method + " " + r.Header.Get(headerFill)
+	}))
+
+	defer func() {
+		equal[any](t, "the panic", recover(), "broken")
+		equal(t, "the next request", <-released, "DELETE 12")
+	}()
+	GetOrLoad(background, client, "k", LoadOptions{}, func(context.Context) (int, error) { panic("broken") })
+}

@@ -1,0 +1,257 @@
+package quorate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Lock is a distributed lock that the client renews until it is released or lost. It is safe for concurrent use.
+type Lock struct {
+	client *Client
+	name   string
+	owner  string
+	ttl    time.Duration
+	fence  uint64
+
+	ctx    context.Context
+	cancel context.CancelFunc
+
+	mutex      sync.Mutex
+	lost       *Error
+	isReleased bool
+
+	releaseOnce sync.Once
+	releaseErr  error
+}
+
+// Lock acquires the lock with this name, and waits for at most wait if another owner has it. It then fails with
+// ErrLocked. The lock expires ttl after its last renewal, so it is freed even if this process crashes.
+//
+// The context limits only the acquisition. The lock is renewed until Release is called.
+func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration) (*Lock, error) {
+	if name == "" || ttl < time.Millisecond {
+		return nil, invalidWrite("a lock needs a name and a TTL of at least 1ms, but has %q and %v", name, ttl)
+	}
+	owner, err := randomID()
+	if err != nil {
+		return nil, err
+	}
+	l := &Lock{client: c, name: name, owner: owner, ttl: ttl}
+
+	waitUntil := time.Now().Add(wait)
+	for {
+		start, err := l.acquire(ctx, time.Until(waitUntil))
+		if err == nil {
+			l.ctx, l.cancel = context.WithCancel(c.lifetime)
+			go l.keepRenewed(start)
+			return l, nil
+		}
+
+		// If the release fails too, the lock expires after its TTL.
+		if errors.Is(err, ErrUnknownOutcome) {
+			go l.sendRelease(c.lifetime)
+			return nil, err
+		}
+		isBusy := errors.Is(err, ErrLocked) || errors.Is(err, ErrStaleFence)
+		if !isBusy || !time.Now().Before(waitUntil) {
+			return nil, err
+		}
+	}
+}
+
+// Fence returns the fencing token, which is greater than those of all earlier owners.
+func (l *Lock) Fence() uint64 { return l.fence }
+
+// Context returns a context that is cancelled when the lock is lost or released. Run the protected work in it.
+func (l *Lock) Context() context.Context { return l.ctx }
+
+// Err returns ErrLockLost, with the reason, if the lock was lost before its release. Otherwise it returns nil.
+func (l *Lock) Err() error {
+	if l.client.lifetime.Err() != nil {
+		l.markLost(l.client.interruption(l.ctx))
+	}
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if l.lost == nil {
+		return nil
+	}
+	return l.lost
+}
+
+// Set is Client.Set, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
+func (l *Lock) Set(ctx context.Context, key string, value any, options ...Option) (Written, error) {
+	body, err := write[entryBody](ctx, l.client, OpSet(key, value, options...), l)
+	return body.written(), err
+}
+
+// Txn is Client.Txn, atomically with a check of the lock. It fails with ErrLockLost if the lock was lost.
+func (l *Lock) Txn(ctx context.Context, txn Txn) (TxnResult, error) { return l.client.txn(ctx, txn, l) }
+
+// Release stops the renewals and frees the lock. It fails with ErrLockLost if the lock was lost before. After any
+// other error, the lock expires within its TTL. A second call only returns the same result.
+//
+// Do not pass the lock's own Context, which Release cancels.
+func (l *Lock) Release(ctx context.Context) error {
+	l.releaseOnce.Do(func() { l.releaseErr = l.release(ctx) })
+	return l.releaseErr
+}
+
+func (l *Lock) release(ctx context.Context) error {
+	l.mutex.Lock()
+	l.isReleased = true
+	l.mutex.Unlock()
+
+	// A lock that counts as lost may still have this owner, so it is released in any case. A renewal in flight is
+	// harmless, because it names the fencing token.
+	l.cancel()
+	wasOwner, err := l.sendRelease(ctx)
+
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if err == nil && !wasOwner && l.lost == nil {
+		l.lost = l.lossError(errors.New("it had expired or was deleted"))
+	}
+	if l.lost != nil {
+		return l.lost
+	}
+	return err
+}
+
+// acquire makes one call for the lock, and returns the moment from which its TTL counts. That is the start of the
+// call, because a replayed response does not show when it was executed.
+func (l *Lock) acquire(ctx context.Context, wait time.Duration) (time.Time, error) {
+	r := l.request(http.MethodPut)
+	r.setWait(wait)
+	if err := r.setBody(object{"owner": l.owner, "ttl_ms": milliseconds(l.ttl)}); err != nil {
+		return time.Time{}, err
+	}
+
+	start := time.Now()
+	body, err := fetch[lockBody](ctx, l.client, r)
+	if err != nil {
+		return start, err
+	}
+	l.fence = *body.Fence
+	if time.Since(start) <= l.ttl/3 {
+		return start, nil
+	}
+
+	// Unless the renewal shows that the lock has expired, its failure leaves the lock acquired.
+	start = time.Now()
+	if err = l.renew(ctx); err != nil && !errors.Is(err, ErrStaleFence) {
+		err = withOutcome(err, ErrUnknownOutcome)
+	}
+	return start, err
+}
+
+func (l *Lock) keepRenewed(start time.Time) {
+	for sleep(l.ctx, time.Until(start.Add(l.ttl/3))) {
+		var err error
+		if start, err = l.renewBefore(start.Add(l.ttl)); err != nil {
+			l.markLost(err)
+			return
+		}
+	}
+}
+
+// renewBefore retries until the lock expires, and returns the start of the call that has succeeded.
+func (l *Lock) renewBefore(expiry time.Time) (time.Time, error) {
+	ctx, cancel := context.WithDeadline(l.ctx, expiry)
+	defer cancel()
+
+	for waits := 0; ; waits++ {
+		start := time.Now()
+		err := l.renew(ctx)
+
+		var refusal *Error
+		if !errors.As(err, &refusal) || !refusal.transient || !sleep(ctx, longer(backoff(waits), refusal.RetryAfter)) {
+			return start, err
+		}
+	}
+}
+
+func (l *Lock) renew(ctx context.Context) error {
+	r := l.request(http.MethodPut)
+	if err := r.setBody(object{"owner": l.owner, "ttl_ms": milliseconds(l.ttl), "fence": l.fence}); err != nil {
+		return err
+	}
+
+	_, err := fetch[lockBody](ctx, l.client, r)
+	return err
+}
+
+func (l *Lock) sendRelease(ctx context.Context) (wasOwner bool, err error) {
+	r := l.request(http.MethodDelete)
+	r.query.Set("owner", l.owner)
+
+	body, err := fetch[releasedBody](ctx, l.client, r)
+	return err == nil && *body.Released, err
+}
+
+func (l *Lock) request(method string) *request {
+	key := "lock:" + l.name
+	r := newRequest(classWrite, method, l.client.namespacePath("locks")+"/"+l.escapedName())
+	r.routingKey = &key
+	return r
+}
+
+// escapedName also escapes dots, so that the names "." and ".." do not look like steps of a path.
+func (l *Lock) escapedName() string { return strings.ReplaceAll(url.PathEscape(l.name), ".", "%2E") }
+
+func (l *Lock) markLost(reason error) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+
+	if l.lost == nil && !l.isReleased {
+		l.lost = l.lossError(reason)
+	}
+	l.cancel()
+}
+
+// lossError does not wrap its reason, whose outcome would be mistaken for that of a fenced write.
+func (l *Lock) lossError(reason error) *Error {
+	return &Error{Kind: ErrLockLost, Detail: fmt.Sprintf("the lock %q was lost: %v", l.name, withOutcome(reason, ""))}
+}
+
+// doFenced makes a call with the fencing token of a lock, or without one if the lock is nil.
+func (c *Client) doFenced(ctx context.Context, r *request, lock *Lock) (*response, error) {
+	if lock == nil {
+		return c.do(ctx, r)
+	}
+	if err := lock.Err(); err != nil {
+		return nil, withOutcome(err, ErrNotApplied)
+	}
+
+	r.header.Set(headerFence, lock.escapedName()+"="+strconv.FormatUint(lock.fence, 10))
+	response, err := c.do(ctx, r)
+
+	// The refusal is wrapped, so that the error also matches ErrStaleFence.
+	var refusal *Error
+	if errors.As(err, &refusal) && refusal.Kind == ErrStaleFence {
+		lock.markLost(refusal)
+		lost := lock.lossError(errors.New("a fenced write was refused"))
+		lost.Status, lost.Outcome, lost.cause = refusal.Status, refusal.Outcome, withOutcome(refusal, "")
+		return nil, lost
+	}
+	return response, err
+}
+
+type lockBody struct {
+	Fence *uint64 `json:"fence"`
+}
+
+func (b lockBody) isComplete() bool { return b.Fence != nil }
+
+type releasedBody struct {
+	Released *bool `json:"released"`
+}
+
+func (b releasedBody) isComplete() bool { return b.Released != nil }

@@ -1,0 +1,224 @@
+package quorate
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	headerClusterID   = "X-Quorate-Cluster-Id"
+	headerClusterTime = "X-Quorate-Cluster-Time-Ms"
+	headerFence       = "X-Quorate-Fence"
+	headerFill        = "X-Quorate-Fill"
+	headerKey         = "X-Quorate-Key"
+	headerStored      = "X-Quorate-Stored"
+	headerValidUntil  = "X-Quorate-Valid-Until-Ms"
+	headerIdempotency = "Idempotency-Key"
+)
+
+// class determines how a request may be repeated.
+type class int
+
+const (
+	classRead         class = iota // It is hedged.
+	classProbe                     // It is hedged, has no token, and succeeds with any cluster time.
+	classWrite                     // It is hedged, under an idempotency key.
+	classFillWrite                 // It is hedged, because its fill token makes copies harmless.
+	classFillRead                  // It has one attempt.
+	classInvalidation              // It has one attempt at a time, each after a probe.
+	classVoterChange               // Like an invalidation, but it is retried only if it was not applied.
+)
+
+func (c class) isWrite() bool    { return c != classRead && c != classProbe && c != classFillRead }
+func (c class) needsProbe() bool { return c == classInvalidation || c == classVoterChange }
+func (c class) isHedged() bool   { return c != classFillRead && !c.needsProbe() }
+
+// request is what all attempts of a call send.
+type request struct {
+	class  class
+	method string
+	// path is percent-encoded.
+	path   string
+	query  url.Values
+	header http.Header
+	body   []byte
+
+	// routingKey is the key whose replicas are preferred, if there is one.
+	routingKey *string
+	// endpoints replaces the client's order of preference.
+	endpoints []*endpoint
+	// wait is the time for which a node may delay its response on purpose.
+	wait time.Duration
+
+	// decode parses the body of a success. An error makes the response count as lost.
+	decode func([]byte) (any, error)
+	// merge collects the results of a batch. It returns a transient refusal if the batch must be repeated.
+	merge func(*response) *Error
+	// streamContext is the lifetime of a watch, whose response outlives the call.
+	streamContext context.Context
+}
+
+func newRequest(class class, method, path string) *request {
+	return &request{class: class, method: method, path: path, query: url.Values{}, header: http.Header{}}
+}
+
+// keyRequest returns a request for one key. A key that a proxy might normalise travels in a header.
+func (c *Client) keyRequest(class class, method, key string) *request {
+	r := newRequest(class, method, c.namespacePath("kv")+"/")
+	r.routingKey = &key
+
+	if key != "" && key != "." && key != ".." && len(key) <= pathKeyBytesMax &&
+		isPrintableASCII(key) && !strings.Contains(key, "/") {
+		r.path += url.PathEscape(key)
+	} else {
+		r.header.Set(headerKey, base64.StdEncoding.EncodeToString([]byte(key)))
+	}
+	return r
+}
+
+func (c *Client) namespacePath(resource string) string {
+	return "/v1/" + resource + "/" + url.PathEscape(c.options.Namespace)
+}
+
+func isPrintableASCII(text string) bool {
+	for i := 0; i < len(text); i++ {
+		if text[i] < ' ' || text[i] > '~' {
+			return false
+		}
+	}
+	return true
+}
+
+// object is a JSON object in the body of a request.
+type object map[string]any
+
+func (r *request) setBody(body object) error {
+	encoded, err := encodeJSON(body)
+	if err != nil {
+		return invalidWrite("the request cannot be encoded as JSON: %v", err)
+	}
+
+	r.body = encoded
+	r.header.Set("Content-Type", "application/json")
+	return nil
+}
+
+// setWait lets the node wait for at most serverWaitMax, so that a silent node is soon noticed.
+func (r *request) setWait(wait time.Duration) {
+	if wait > 0 {
+		r.wait = shorter(wait, serverWaitMax)
+		r.query.Set("wait", queryDuration(r.wait))
+	}
+}
+
+// responseBody is the body of a success. JSON that lacks its required fields is not from Quorate.
+type responseBody interface{ isComplete() bool }
+
+func decodeAs[B responseBody](data []byte) (any, error) {
+	var body B
+	if err := json.Unmarshal(data, &body); err != nil {
+		return nil, err
+	}
+	if !body.isComplete() {
+		return nil, errors.New("the response lacks a required field")
+	}
+	return body, nil
+}
+
+// fetch makes a call, and returns the body of its success.
+func fetch[B responseBody](ctx context.Context, c *Client, r *request) (body B, err error) {
+	r.decode = decodeAs[B]
+	response, err := c.do(ctx, r)
+	if err != nil {
+		return body, err
+	}
+	return response.body.(B), nil
+}
+
+// do makes a call. If a refusal has ended it, that response is returned with the error.
+func (c *Client) do(ctx context.Context, r *request) (*response, error) {
+	timeout := c.options.Timeout
+	switch r.class {
+	case classVoterChange:
+		timeout = c.options.VoterTimeout
+	case classWrite:
+		timeout = shorter(timeout, writeTimeoutMax)
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = shorter(timeout, time.Until(deadline))
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout+r.wait)
+	defer cancel()
+
+	// The node's own timeout is shorter, so that its refusal arrives before the deadline.
+	serverTimeout := timeout / 5 * 4
+	if r.class == classFillRead || r.class == classInvalidation {
+		serverTimeout = timeout / 2
+	}
+	if r.class != classProbe {
+		r.query.Set("timeout", queryDuration(shorter(serverTimeout, serverTimeoutMax)))
+	}
+
+	c.refreshTopologyIfDue()
+	if r.class == classWrite {
+		return c.doIdempotent(ctx, r, timeout)
+	}
+	return c.newCall(r, timeout).run(ctx)
+}
+
+// doIdempotent gives a write its idempotency key and its validity, and makes the call.
+func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Duration) (*response, error) {
+	deadline, _ := ctx.Deadline()
+	if _, known := c.clock.at(deadline); !known {
+		if _, err := c.probe(ctx, c.preference(r.routingKey)); errors.Is(err, ErrCanceled) {
+			return nil, withOutcome(err, ErrUnknownOutcome)
+		} else if err != nil {
+			return nil, withOutcome(err, ErrNotApplied)
+		}
+	}
+
+	for isRestart := false; ; isRestart = true {
+		key, err := randomID()
+		if err != nil {
+			return nil, err
+		}
+		deadlineMs, _ := c.clock.at(deadline)
+		validUntilMs := deadlineMs + validityMargin.Milliseconds()
+		r.header.Set(headerIdempotency, key)
+		r.header.Set(headerValidUntil, strconv.FormatInt(validUntilMs, 10))
+
+		call := c.newCall(r, timeout)
+		response, err := call.run(ctx)
+		if isRestart || call.attempts != 1 || response == nil || !errors.Is(err, ErrRequestExpired) {
+			return response, err
+		}
+
+		// The monotonic clock can stand still, as on a sleeping laptop. If the only attempt had expired before it
+		// was sent, no node can execute it, so the write can start again with a new key.
+		if response.clusterTimeMs-milliseconds(time.Since(response.sentAt)) <= validUntilMs {
+			return response, err
+		}
+		c.clock.set(response.clusterTimeMs, response.sentAt)
+	}
+}
+
+// probe returns the first of the endpoints that responds with the cluster time.
+func (c *Client) probe(ctx context.Context, endpoints []*endpoint) (*endpoint, error) {
+	r := newRequest(classProbe, http.MethodGet, "/readyz")
+	r.endpoints = endpoints
+
+	// A probe has no timeout of its own, because it is a part of the call that needs it.
+	deadline, _ := ctx.Deadline()
+	response, err := c.newCall(r, shorter(c.options.Timeout, time.Until(deadline))).run(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return response.endpoint, nil
+}
