@@ -80,7 +80,7 @@ class Node(Process):
         command += ["--resp-cluster", f"{HOST}:{self.resp_cluster}"]
         super().__init__(cluster.testbed, name, *command, env={"QUORATE_SHUTDOWN_DELAY": 0})
 
-    def request(self, method, path, body=None):
+    def request(self, method, path, body=None, headers=()):
         """Sends an HTTP request. Returns the status and the body, decoded if it is JSON."""
         if self.cluster.tls:
             connection = http.client.HTTPSConnection(
@@ -88,7 +88,7 @@ class Node(Process):
             )
         else:
             connection = http.client.HTTPConnection(self.endpoint, timeout=self.cluster.timeout_s)
-        headers = {"Content-Type": "application/json"}
+        headers = {"Content-Type": "application/json", **dict(headers)}
         if self.cluster.token:
             headers["Authorization"] = f"Bearer {self.cluster.token}"
         with contextlib.closing(connection):
@@ -97,9 +97,9 @@ class Node(Process):
             data = response.read()
         return response.status, json.loads(data) if "json" in response.getheader("Content-Type", "") else data
 
-    def api(self, method, path, body=None):
+    def api(self, method, path, body=None, headers=()):
         """Returns the body of a successful response, or raises `ReplyError`."""
-        status, reply = self.request(method, path, body)
+        status, reply = self.request(method, path, body, headers)
         if status >= 300:
             raise ReplyError(f"{method} {path}: {status} {reply!s:.300}")
         return reply

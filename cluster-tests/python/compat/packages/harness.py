@@ -8,12 +8,15 @@ import re
 import socket
 import tempfile
 from pathlib import Path
+from urllib.parse import quote
 
 from compat.packages.endpoint import Endpoint
 from support import HOST
 from support.resp import Connection
 
 HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
+# The clients that lack each feature: `get_or_load` for many keys, and a serializer of the application's choice.
+LACKING = {"batches": ["go"], "serializers": ["python-http", "python-http-asyncio", "node-http", "go"]}
 
 # The limit on every single step of a scenario.
 STEP_SECONDS_MAX = 45
@@ -48,6 +51,10 @@ async def until(condition, description):
 
 def equal(actual, expected, description="the result"):
     assert actual == expected, f"{description}: expected {expected!r}, got {actual!r}"
+
+
+def path_of(key):
+    return f"/v1/kv/default/{quote(key, safe='')}"
 
 
 async def pipeline(node, commands):
@@ -257,7 +264,7 @@ class Driver:
     async def start_waiters(self, key, count, **options):
         """Starts reads of a key whose lease is taken, and returns them when all have missed and are waiting."""
         probe = f"probe-{next(request_ids)}"
-        await self.scenario.command("SET", probe, "1")
+        await self.scenario.store(probe, 1)
         expected = self.proxy.misses + count
         calls = [self.get(key, **options) for _ in range(count)]
         await until(lambda: self.proxy.misses >= expected, f"{count} callers to miss")
@@ -292,6 +299,9 @@ class Target:
 
     def __str__(self):
         return self.client if self.mode == "standalone" else f"{self.client} ({self.mode})"
+
+    def has(self, feature):
+        return self.client not in LACKING[feature]
 
     def port(self, node):
         if self.is_http:
@@ -348,9 +358,9 @@ class Scenario:
         [reply] = await pipeline(self.target.nodes[-1], [arguments])
         return reply
 
-    async def api(self, method, path, body=None):
+    async def api(self, method, path, body=None, headers=()):
         """Sends an HTTP request, independently of the client under test."""
-        return await asyncio.to_thread(self.target.nodes[-1].api, method, path, body)
+        return await asyncio.to_thread(self.target.nodes[-1].api, method, path, body, headers)
 
     def name(self, suffix):
         return f"{self.prefix}:{suffix}"
@@ -403,8 +413,20 @@ class Scenario:
     def expect_loads(self, count):
         equal(len(self.loads), count, "the number of loads")
 
+    async def store(self, key, value, ttl_ms=600_000):
+        """Writes a value as another process with the same client would. Over HTTP, a value also has a type."""
+        if self.target.is_http:
+            await self.api("PUT", path_of(key), {"value": value, "ttl_ms": ttl_ms})
+        else:
+            await self.command("SET", key, json.dumps(value), "PX", ttl_ms)
+
     async def expect_stored(self, key, value):
-        equal(json.loads(await self.command("GET", key) or "null"), value, f"the stored value of {key}")
+        if self.target.is_http:
+            [result] = (await self.api("POST", "/v1/batch", {"operations": [{"op": "get", "key": key}]}))["results"]
+            stored = result.get("value")
+        else:
+            stored = json.loads(await self.command("GET", key) or "null")
+        equal(stored, value, f"the stored value of {key}")
 
     async def take_lease(self, key):
         """Takes the key's fill lease as another process would, and fails if it is not free."""
@@ -413,7 +435,10 @@ class Scenario:
         return token
 
     async def fill(self, key, value, token):
-        equal(await self.command("CACHE.SET", key, json.dumps(value), "FILL", token), "OK", "the other process's fill")
+        if self.target.is_http:
+            await self.api("PUT", path_of(key), {"value": value}, {"X-Quorate-Fill": token})
+        else:
+            equal(await self.command("CACHE.SET", key, json.dumps(value), "FILL", token), "OK", "the other fill")
 
     async def close(self, passed):
         for driver in self.disposable + ([] if passed else self.reusable):

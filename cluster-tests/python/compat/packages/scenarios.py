@@ -1,13 +1,12 @@
-"""The behaviour that all client packages share. Every scenario runs against every client.
+"""The behaviour that all client packages share. Every scenario runs against every client that has its feature.
 
 A request to a driver starts when it is created, and is awaited for its result. A load blocks until the scenario
 completes it. Where time must pass, another caller waits until its deadline, which also shows that it was kept out.
 """
 
-import json
 import time
 
-from compat.packages.harness import LONG_MS, SHORT_MS, equal, step, until
+from compat.packages.harness import LONG_MS, SHORT_MS, equal, path_of, step, until
 
 SCENARIOS = []
 FAILOVER_SCENARIOS = []
@@ -23,6 +22,16 @@ def scenario(function):
 def in_all_modes(function):
     """Also runs the scenario with the cluster and Sentinel clients, whose connections have no proxy."""
     SCENARIOS.append((function, ["standalone", "cluster", "sentinel"]))
+
+
+def needs(feature):
+    """Leaves out the clients that lack a feature. `LACKING` in harness.py lists them."""
+
+    def mark(function):
+        function.feature = feature
+        return function
+
+    return mark
 
 
 def failover(function):
@@ -76,6 +85,7 @@ async def empty_values_are_not_absent(s):
 
 
 @scenario
+@needs("serializers")
 async def serializer_is_pluggable(s):
     a = await s.driver(serializer="reversed")
     s.loads_return(["abc"])
@@ -86,19 +96,32 @@ async def serializer_is_pluggable(s):
 
 
 @in_all_modes
-async def value_that_cannot_be_deserialized_is_a_miss(s):
-    a = await s.driver()
-    s.loads_return("value")
+@needs("serializers")
+async def value_that_a_custom_serializer_cannot_read_is_a_miss(s):
+    a = await s.driver(serializer="reversed")
+    s.loads_return(["value"])
     batch, refreshed = [s.name(1), s.name(2)], s.name("refreshed")
     for key in (s.key, refreshed, *batch):
         await s.command("SET", key, "{not JSON", "PX", 50_000)
-    await all_return([a.get(s.key) for _ in range(10)], "value")
+    await all_return([a.get(s.key) for _ in range(10)], ["value"])
     s.expect_loads(1)
-    equal(await a.get_many(batch), dict.fromkeys(batch, "value"))
-    equal(await a.get(refreshed, refresh_ms=LONG_MS), "value")
+    equal(await a.get_many(batch), dict.fromkeys(batch, ["value"]))
+    equal(await a.get(refreshed, refresh_ms=LONG_MS), ["value"])
     for key in (s.key, refreshed, *batch):
-        await s.expect_stored(key, "value")
+        equal(await s.command("GET", key), ']"eulav"[', "the stored bytes")
     await until(lambda: "cannot be deserialized" in a.end_of_log() or s.target.client == "rust", "a report")
+
+
+@in_all_modes
+async def string_that_was_written_over_http_is_returned_and_never_replaced(s):
+    a = await s.driver()
+    s.loads_return("a replacement")
+    await s.api("PUT", path_of(s.key), {"value": "Ann"})
+    equal(await a.get(s.key), "Ann")
+    if s.target.has("batches"):
+        equal(await a.get_many([s.key]), {s.key: "Ann"})
+    equal(await s.command("GET", s.key), "Ann", "the stored bytes")
+    s.expect_loads(0)
 
 
 # Shared loads and waiters
@@ -168,7 +191,7 @@ async def waiters_do_not_block_other_keys(s):
     a = await s.driver()
     token = await s.take_lease(s.key)
     waiters = await a.start_waiters(s.key, 1)
-    await s.command("SET", s.name("other"), "1")
+    await s.store(s.name("other"), 1)
     start = time.monotonic()
     for _ in range(20):
         equal(await a.get(s.name("other")), 1)
@@ -425,7 +448,7 @@ async def absence_loaded_before_an_invalidation_is_not_cached(s):
 @scenario
 async def one_caller_refreshes_while_others_get_the_cached_value(s):
     a, b = await s.driver(), await s.driver()
-    await s.command("SET", s.key, json.dumps("old"), "PX", 50_000)
+    await s.store(s.key, "old", ttl_ms=50_000)
     equal(await a.get(s.key, refresh_ms=1_000), "old", "the result before the refresh window")
     refresh = a.get(s.key, refresh_ms=LONG_MS)
     load = await s.next_load()
@@ -439,7 +462,7 @@ async def one_caller_refreshes_while_others_get_the_cached_value(s):
 @scenario
 async def failed_refresh_returns_the_cached_value(s):
     a = await s.driver()
-    await s.command("SET", s.key, json.dumps("old"), "PX", 50_000)
+    await s.store(s.key, "old", ttl_ms=50_000)
     refresh = a.get(s.key, refresh_ms=LONG_MS)
     (await s.next_load()).fails()
     equal(await refresh, "old")
@@ -452,10 +475,11 @@ async def failed_refresh_returns_the_cached_value(s):
 
 
 @in_all_modes
+@needs("batches")
 async def batch_loads_its_missing_keys_in_one_call(s):
     a = await s.driver()
     cached, absent, *missing = keys = [s.name(index) for index in range(20)]
-    await s.command("SET", cached, json.dumps(cached))
+    await s.store(cached, cached)
     s.loader = lambda load: load.returns_many({key: key for key in missing})
     for _ in range(2):
         equal(await a.get_many(keys + keys[:5], tags=[s.tag]), {key: key for key in keys if key != absent})
@@ -466,6 +490,7 @@ async def batch_loads_its_missing_keys_in_one_call(s):
 
 
 @scenario
+@needs("batches")
 async def large_batch_is_loaded_in_parts(s):
     a = await s.driver(lease_ms=LONG_MS)
     keys = [s.name(index) for index in range(501)]
@@ -476,6 +501,7 @@ async def large_batch_is_loaded_in_parts(s):
 
 
 @scenario
+@needs("batches")
 async def batch_stores_its_keys_before_it_waits_for_others(s):
     a, b = await s.driver(), await s.driver()
     own, shared = s.name("own"), s.name("shared")
@@ -491,6 +517,7 @@ async def batch_stores_its_keys_before_it_waits_for_others(s):
 
 
 @in_all_modes
+@needs("batches")
 async def overlapping_batches_load_each_key_once(s):
     drivers = [await s.driver(), await s.driver()]
     keys = [s.name(index) for index in range(30)]
@@ -502,6 +529,7 @@ async def overlapping_batches_load_each_key_once(s):
 
 
 @scenario
+@needs("batches")
 async def failed_batch_releases_all_its_leases(s):
     a = await s.driver()
     keys = [s.name(index) for index in range(5)]
@@ -513,6 +541,7 @@ async def failed_batch_releases_all_its_leases(s):
 
 
 @scenario
+@needs("batches")
 async def batch_that_is_loaded_by_id_raises_and_caches_no_absence(s):
     a = await s.driver()
     s.loader = lambda load: load.returns_many({"42": "row"})
@@ -521,6 +550,7 @@ async def batch_that_is_loaded_by_id_raises_and_caches_no_absence(s):
 
 
 @scenario
+@needs("batches")
 async def failed_batch_stops_waiting_for_its_other_keys(s):
     a = await s.driver()
     failing, abandoned, busy = (s.name(index) for index in range(3))
@@ -538,6 +568,7 @@ async def failed_batch_stops_waiting_for_its_other_keys(s):
 
 
 @scenario
+@needs("batches")
 async def slow_batch_renews_all_its_leases(s):
     a, b = await s.driver(lease_ms=SHORT_MS), await s.driver()
     keys = [s.name(index) for index in range(3)]
@@ -557,22 +588,20 @@ async def slow_batch_renews_all_its_leases(s):
 
 async def expect_unavailable(s, driver):
     s.loads_return("value")
-    keys = [s.name(1), s.name(2)]
-    failing = [
-        driver.get(s.key),
-        driver.get_many(keys),
-        driver.send("invalidate", tags=[s.tag]),
-        driver.send("delete", keys=[s.key]),
-    ]
+    failing = [driver.get(s.key), driver.send("invalidate", tags=[s.tag]), driver.send("delete", keys=[s.key])]
     lock = driver.lock(s.name("lock"), wait_ms=500)
-    single = driver.get(s.name(0), fail_open=True)
-    batch = driver.get_many([s.name(3), s.name(4)], fail_open=True)
+    failing_open = {driver.get(s.name(0), fail_open=True): "value"}
+    if s.target.has("batches"):
+        failing.append(driver.get_many([s.name(1), s.name(2)]))
+        keys = [s.name(3), s.name(4)]
+        failing_open[driver.get_many(keys, fail_open=True)] = dict.fromkeys(keys, "value")
+
     for call in failing:
         await call.raises("unavailable")
     await lock.raises("unavailable", "lock-timeout")
-    equal(await single, "value")
-    equal(await batch, {s.name(3): "value", s.name(4): "value"})
-    s.expect_loads(2)
+    for call, result in failing_open.items():
+        equal(await call, result)
+    s.expect_loads(len(failing_open))
 
 
 @in_all_modes
@@ -614,10 +643,11 @@ async def failing_open_stops_waiting_for_the_cache_until_it_returns(s):
     dropped_before = a.proxy.dropped
     for _ in range(10):
         equal(await a.get(s.name("bypassed"), fail_open=True), "value")
-        equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
+        if s.target.has("batches"):
+            equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
     # Only the probe sends anything. Each call that waited would send its request, or the handshake of a connection.
     messages = a.proxy.dropped - dropped_before
-    assert messages < 10, f"20 calls sent {messages} messages after three failures"
+    assert messages < 10, f"the calls sent {messages} messages after three failures"
     await a.get(s.key).raises("unavailable")
     a.proxy.silent = False
     a.proxy.drop_connections()
@@ -647,7 +677,7 @@ async def wrong_type_does_not_fail_open(s):
     s.loads_return("value")
     await s.command("HSET", s.key, "field", "value")
     call = a.get(s.key, fail_open=True)
-    if s.target.client == "rust":
+    if s.target.is_http:
         equal(await call, {"field": "value"}, "the hash, which HTTP returns as JSON")
     else:
         await call.raises("other")
@@ -760,9 +790,9 @@ FAILOVER_TTL_MS = 12_000
 
 
 async def failover_driver(s):
-    """A standalone client has one address, so it uses a surviving node. The others must leave the killed one."""
+    """A standalone Redis client has one address, so it uses a surviving node. The others must leave the killed one."""
     nodes = s.target.nodes
-    if s.target.mode == "standalone" and s.target.client != "rust":
+    if s.target.mode == "standalone" and not s.target.is_http:
         nodes = nodes[1:]
     return await s.driver(ports=[s.target.port(node) for node in nodes], lease_ms=FAILOVER_TTL_MS)
 

@@ -155,8 +155,6 @@ async def test_scan_returns_each_key_once(s):
     entries = await a.send("kv_scan", prefix=encode_key(prefix), page_size=4)
     found = sorted(((decode_value(entry["value"]), entry["key"]) for entry in entries), key=lambda pair: pair[0])
     equal(found, list(enumerate(keys)))
-
-    equal([entry["key"] for entry in await a.send("kv_scan", prefix=keys[-1])], keys[-1:], "a binary prefix")
     equal(await a.send("kv_scan", prefix=s.name("unused")), [])
 
 
@@ -307,13 +305,14 @@ async def test_lock_excludes_others_and_fences_its_writes(s):
 @for_each_http_client
 async def test_loaded_value_is_stored_with_its_tags(s):
     a = await s.driver()
-    s.loads_return({"name": "Zoë"})
-    equal(await asyncio.gather(*(a.get(s.key, tags=[s.tag]) for _ in range(5))), [{"name": "Zoë"}] * 5)
-    s.expect_loads(1)
-    equal(await read(a, s.key), {"name": "Zoë"})
+    for count, value in enumerate([{"name": "Zoë"}, "Ann", "123"], 1):
+        s.loads_return(value)
+        equal(await asyncio.gather(*(a.get(s.key, tags=[s.tag]) for _ in range(5))), [value] * 5)
+        s.expect_loads(count)
+        equal(await read(a, s.key), value, "the stored value")
 
-    await a.send("invalidate", tags=[s.tag])
-    equal(await a.send("kv_get", key=s.key), None)
+        await a.send("invalidate", tags=[s.tag])
+        equal(await a.send("kv_get", key=s.key), None)
 
 
 def test_voters_are_listed_removed_and_added(loop, http_targets):

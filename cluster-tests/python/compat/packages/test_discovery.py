@@ -65,6 +65,12 @@ async def read_until(driver, keys, condition, description):
         await asyncio.sleep(0.02)
 
 
+async def use_for_writes(s, driver, node):
+    """The first write causes a probe, which would otherwise be the request that meets the scenario's fault."""
+    await read_until(driver, [s.key], lambda: node.attempts, "the node to be used")
+    await driver.incr(s.name("first"))
+
+
 @for_each_http_client
 async def test_client_outlives_its_only_given_endpoint(s):
     proxy = await s.proxy(s.target.nodes[0])
@@ -140,7 +146,7 @@ async def test_address_of_another_cluster_gets_no_token_and_no_call(s, foreign):
 async def test_address_that_moves_to_another_cluster_executes_nothing(s, foreign):
     node = await s.endpoint()
     a = await s.client(await seed(s, [node], [[1]]), discovery=True)
-    await read_until(a, [s.key], lambda: node.attempts, "the node to be used")
+    await use_for_writes(s, a, node)
 
     node.node_port = foreign.http
     node.follow(forward)
@@ -154,7 +160,7 @@ async def test_address_that_moves_to_another_cluster_executes_nothing(s, foreign
 async def test_address_shows_its_id_again_after_a_lost_response(s, foreign):
     node = await s.endpoint()
     a = await s.client(await seed(s, [node], [[1]]), discovery=True, token=TOKEN)
-    await read_until(a, [s.key], lambda: node.attempts, "the node to be used")
+    await use_for_writes(s, a, node)
 
     node.node_port = foreign.http
     node.follow(lose_request)

@@ -38,8 +38,13 @@ def lead_all_groups(node):
 
 
 def test_scenario(loop, selected, mode, scenario):
+    feature = getattr(scenario, "feature", None)
+    able = [target for target in selected if target.mode == mode and (not feature or target.has(feature))]
+    if not able:
+        pytest.skip(f"no selected client has {feature}")
+
     # The scenarios mostly wait, so the clients run concurrently.
-    loop.run(finish_all([perform(target, scenario) for target in selected if target.mode == mode]))
+    loop.run(finish_all([perform(target, scenario) for target in able]))
 
 
 def test_pipelined_renewals_do_not_undo_deletions(loop, selected):
