@@ -9,7 +9,7 @@ STOCK_BACKEND = 'configured_caches.get("django.core.cache.backends.redis.RedisCa
 
 
 def test_python(cluster, python, python_tests):
-    env = {"QUORATE_PORT": cluster.node(1).resp}
+    env = {"QUORATE_PORT": cluster.node(1).resp, "QUORATE_URL": cluster.node(1).url}
     run(python, "-m", "unittest", "discover", "--start-directory", "tests", cwd=python_tests, env=env)
 
 

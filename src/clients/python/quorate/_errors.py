@@ -1,50 +1,105 @@
-import re
+"""The package's exceptions. Invalid arguments raise the built-in TypeError or ValueError instead."""
 
-from redis import exceptions
+from typing import Literal, TypeAlias
 
-
-class CacheUnavailable(exceptions.ConnectionError):
-    """The cache is unreachable, or cannot serve requests for now. `__cause__` is the client's error."""
+Outcome: TypeAlias = Literal["not_applied", "unknown"]
 
 
-class WaitTimeout(Exception):
+class Error(Exception):
+    """The base class of this package's exceptions."""
+
+    outcome: Outcome | None = None
+    """For a write over HTTP: `not_applied` if it has not happened and never will, and `unknown` if it may have
+    happened or may still happen, at most once. It is None for a read."""
+
+    def __str__(self) -> str:
+        return super().__str__() + (f" (outcome: {self.outcome})" if self.outcome else "")
+
+
+class CacheUnavailable(Error):
+    """The cache is unreachable, or cannot serve requests for now.
+
+    Over Redis, the exception is also a `redis.ConnectionError`, and its `__cause__` is the error of redis-py.
+    """
+
+
+class Unreachable(CacheUnavailable):
+    """No request of the call was sent, because no endpoint could be reached."""
+
+
+class CertificateRejected(Unreachable):
+    """The certificate of every endpoint failed verification."""
+
+
+class Timeout(CacheUnavailable):
+    """The call was sent, but no node had responded by its deadline."""
+
+
+class Closed(Error):
+    """The client was closed before or during the call. The error of a read can have an outcome too."""
+
+    outcome: Outcome | None = "not_applied"
+
+
+class Refused(Error):
+    """A node or a proxy has refused the call. Test the subclass or `type`, and never the text."""
+
+    status: int = 0
+    """The HTTP status."""
+    type: str | None = None
+    """The name of the problem type, such as `version-mismatch`. The response of a proxy has none."""
+    request_id: str | None = None
+    """The id of the request in the node's log."""
+    retry_after: float | None = None
+    """The time in seconds that the response has requested before a retry."""
+
+
+class TransientRefusal(Refused, CacheUnavailable):
+    """A refusal that the client has retried until the deadline, such as `no-leader` or `rate-limited`."""
+
+
+class VersionMismatch(Refused):
+    """The condition of a write was false."""
+
+    current_version: int | None = None
+    """The version of the key, if it exists."""
+
+
+class StaleFence(Refused):
+    """The lock of a fenced write has expired or has a new owner."""
+
+
+class NotANumber(Refused):
+    """An increment has found a value that is not an integer."""
+
+
+class Unauthenticated(Refused):
+    """The token is missing or invalid."""
+
+
+class Forbidden(Refused):
+    """The token lacks a permission."""
+
+
+class TooLarge(Refused):
+    """A key, a value or a request exceeds a size limit."""
+
+
+class QuotaExceeded(Refused):
+    """A memory limit or a quota was reached, and nothing can be evicted."""
+
+
+class RequestExpired(Refused):
+    """A write has arrived after the end of its validity."""
+
+
+class WaitTimeout(Error):
     """Another caller was still loading the key when `wait` had elapsed."""
 
 
-class LockTimeout(Exception):
+class LockTimeout(Error):
     """The lock still had another owner when `wait` had elapsed."""
 
 
-class LockLost(Exception):
+class LockLost(Error):
     """The lock has expired or has a new owner."""
-
-
-# Classes are matched by name, because older versions of redis-py lack some. Others keep the code in the message.
-_DENIED = {"AuthenticationError", "AuthorizationError", "ExternalAuthProviderError"}
-_TRANSIENT = {"ConnectionError", "OSError", "TimeoutError", "ClusterError", "SlotNotCoveredError", "TryAgainError"}
-_TRANSIENT_CODES = {"LOADING", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "UNKNOWN", "BUSY", "THROTTLED", "OOM"}
-_NO_NODES = re.compile("cannot be connected|slots are not covered")
-
-
-def _is_unavailable(error: BaseException) -> bool:
-    classes = {base.__name__ for base in type(error).__mro__}
-    if classes & _TRANSIENT or "OutOfMemoryError" in classes:
-        return not classes & _DENIED  # redis-py derives its authentication errors from ConnectionError.
-    if isinstance(error, exceptions.RedisClusterException):
-        # A cluster client reports usage errors and a failed discovery of the nodes with the same class.
-        return _is_unavailable(error.__cause__) if error.__cause__ else bool(_NO_NODES.search(str(error)))
-    return isinstance(error, exceptions.ResponseError) and str(error).partition(" ")[0] in _TRANSIENT_CODES
-
-
-def classify(error: Exception) -> Exception:
-    """Wraps a client's error in CacheUnavailable if it is transient, and otherwise returns it unchanged."""
-    if not _is_unavailable(error):
-        return error
-    unavailable = CacheUnavailable(f"the cache is unavailable: {str(error) or type(error).__name__}")
-    unavailable.__cause__ = error
-    return unavailable
-
-
-def is_pool_full(error: Exception) -> bool:
-    """Older versions of redis-py have no class for this error. The command has not been sent."""
-    return type(error).__name__ == "MaxConnectionsError" or str(error) == "Too many connections"

@@ -1,33 +1,34 @@
+"""The acquisition, renewal and release of a lock, for every backend and runtime."""
+
 import math
 import threading
 import uuid
 from time import monotonic
-from typing import Any
 
+from ._backend import Backend
 from ._errors import CacheUnavailable, LockLost, LockTimeout
-from ._options import Duration, Settings, milliseconds
-from ._runtime import Runtime
+from ._options import Duration, Key, Settings, checked_key, milliseconds
 
 _RETRY_SECONDS = 0.1
-# The token is compared as text, because Lua's numbers are floats.
-_FENCED_SET = """local lock = redis.call('GET', KEYS[1])
-if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return false end
-return redis.call('SET', KEYS[2], unpack(ARGV, 2))"""
 
 
 class BaseLock:
     fence: int
+    """The fencing token, which is greater than those of all earlier owners."""
 
-    def __init__(self, runtime: Runtime, settings: Settings, name: str, ttl: Duration, wait: Duration) -> None:
+    def __init__(self, backend: Backend, settings: Settings, name: str, ttl: Duration, wait: Duration) -> None:
+        if not isinstance(name, str):
+            raise TypeError(f"invalid lock name {name!r}: expected a str, not {type(name).__name__}")
+        runtime = backend.runtime
         self.name = name
         self.lost = runtime.event()
+        self._backend = backend
         self._runtime = runtime
         self._settings = settings
-        self._ttl = milliseconds("ttl", ttl) / 1000
+        self._ttl_ms = milliseconds("ttl", ttl)
+        self._ttl = self._ttl_ms / 1000
         self._wait = milliseconds("wait", wait, least=0) / 1000
-        owner = uuid.uuid4().hex
-        self._acquire_command = ("LOCK.ACQUIRE", name, owner, round(self._ttl * 1000))
-        self._release_command = ("LOCK.RELEASE", name, owner)
+        self._owner = uuid.uuid4().hex
         # The TTL is counted from when a request was sent, which is never later than the server counts it.
         self._expires_at = -math.inf
         self._refusal: Exception | None = None
@@ -54,8 +55,14 @@ class BaseLock:
             while True:
                 sent_at = monotonic()
                 # Waiting counts against the TTL here, so it lasts no longer than the interval between renewals.
-                wait_ms = math.ceil(min(deadline - sent_at, self._runtime.block_seconds, self._ttl / 3) * 1000)
+                wait_ms = math.ceil(min(deadline - sent_at, self._backend.block_seconds, self._ttl / 3) * 1000)
                 reply = await self._runtime.shield(self._attempt(wait_ms))
+
+                # After a slow acquisition, little or nothing of the TTL may be left for the caller's work.
+                if isinstance(reply, int) and monotonic() > sent_at + self._ttl / 3:
+                    sent_at = monotonic()
+                    reply = await self._backend.renew_lock(self.name, self._owner, self._ttl_ms, reply)
+
                 if isinstance(reply, int):
                     break
                 if isinstance(reply, CacheUnavailable) and monotonic() < deadline:
@@ -65,24 +72,24 @@ class BaseLock:
         except BaseException as error:
             self._stopped.set()
             if not isinstance(error, LockTimeout):  # The lock may have been granted without a reply.
-                self._runtime.spawn(self._runtime.send(*self._release_command))
+                self._runtime.spawn(self._backend.release_lock(self.name, self._owner))
             raise
         self.fence = reply
         self._expires_at = sent_at + self._ttl
         self._runtime.spawn(self._renew(sent_at + self._ttl / 3))
         self._runtime.spawn(self._watch_expiry())
 
-    async def _attempt(self, wait_ms: int) -> Any:
-        reply = await self._runtime.send(*self._acquire_command, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
+    async def _attempt(self, wait_ms: int) -> int | None | Exception:
+        reply = await self._backend.acquire_lock(self.name, self._owner, self._ttl_ms, wait_ms)
         if self._stopped.is_set():  # The caller was cancelled, but the server continued to wait for the lock.
-            await self._runtime.send(*self._release_command)
+            await self._backend.release_lock(self.name, self._owner)
         return reply
 
     async def _renew(self, due: float) -> None:
         try:
             while not await self._runtime.wait(self._stopped, due - monotonic()) and not self.lost.is_set():
                 sent_at = monotonic()
-                reply = await self._runtime.send(*self._acquire_command)
+                reply = await self._backend.renew_lock(self.name, self._owner, self._ttl_ms, self.fence)
                 if isinstance(reply, CacheUnavailable):
                     due = monotonic() + min(_RETRY_SECONDS, self._ttl / 3)
                 elif isinstance(reply, Exception):
@@ -94,7 +101,8 @@ class BaseLock:
                     due = sent_at + self._ttl / 3
                 else:
                     self.lost.set()
-                    await self._runtime.send(*self._release_command)  # The renewal may have acquired a new lock.
+                    if reply is not None:  # The renewal has acquired a new lock.
+                        await self._backend.release_lock(self.name, self._owner)
         finally:
             self._renewal_ended.set()
 
@@ -108,24 +116,27 @@ class BaseLock:
     async def _release(self, body_failed: bool) -> None:
         expired = monotonic() >= self._expires_at
         self._stopped.set()
-        # A renewal that arrived after the release would acquire the lock again.
+        # Over Redis, a renewal that arrived after the release would acquire the lock again.
         await self._runtime.wait(self._renewal_ended, None)
         deadline = min(self._expires_at, monotonic() + self._wait)
         # Only the first reply can prove a loss, because a failed attempt may have released the lock.
-        reply = first_reply = await self._runtime.send(*self._release_command)
+        reply = first_reply = await self._backend.release_lock(self.name, self._owner)
         while isinstance(reply, CacheUnavailable) and monotonic() < deadline:
             await self._runtime.wait(self._runtime.event(), _RETRY_SECONDS)
-            reply = await self._runtime.send(*self._release_command)
-        if expired or first_reply == 0 or self.lost.is_set():
+            reply = await self._backend.release_lock(self.name, self._owner)
+        if expired or first_reply is False or self.lost.is_set():
             reply = self._lose()
         # If the cache is still unavailable, the work was protected all the same, and the lock expires.
         if isinstance(reply, Exception) and not isinstance(reply, CacheUnavailable) and not body_failed:
             raise reply
 
-    async def _set(self, key: str, value: object, ttl: Duration | None) -> None:
-        expiry = ("KEEPTTL",) if ttl is None else ("PX", milliseconds("ttl", ttl))
+    async def _set(self, key: Key, value: object, ttl: Duration | None) -> None:
+        ttl_ms = None if ttl is None else milliseconds("ttl", ttl)
         data = self._settings.dumps(value)
         self.check()
-        reply = await self._runtime.send("EVAL", _FENCED_SET, 2, f"lock:{self.name}", key, self.fence, data, *expiry)
-        if not reply or isinstance(reply, Exception):
-            raise reply or self._lose()
+
+        reply = await self._backend.set_fenced(self.name, self.fence, checked_key(key), data, ttl_ms)
+        if isinstance(reply, Exception):
+            raise reply
+        if not reply:
+            raise self._lose()

@@ -4,29 +4,45 @@ import inspect
 import json
 from collections.abc import Callable, Iterable
 from datetime import timedelta
-from typing import Any, Protocol, TypeAlias, TypedDict
+from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar
 
 Duration: TypeAlias = float | timedelta
+Key: TypeAlias = str | bytes
 Tags: TypeAlias = str | Iterable[str]
+K = TypeVar("K", str, bytes)
 
 
 class Serializer(Protocol):
+    """Converts the values of a `Cache`. The modules `json` and `pickle` are serializers."""
+
     def dumps(self, value: Any, /) -> bytes | str: ...
     def loads(self, data: bytes, /) -> Any: ...
 
 
 class Options(TypedDict, total=False):
+    """The options of a load, which a call can override. Times are seconds or a `timedelta`."""
+
     ttl: Duration | None
+    """The TTL of a loaded value. The default is that of the namespace."""
     refresh: Duration | None
+    """In this last part of the TTL, one caller loads the value again."""
     absent_ttl: Duration | None
+    """How long a loader's None is cached: `ttl` or 60 seconds by default, and not at all with 0."""
     wait: Duration
+    """How long to wait for another caller's load before raising WaitTimeout: 10 seconds by default."""
     fail_open: bool
+    """Whether to call the loader and store nothing, instead of raising CacheUnavailable."""
 
 
-class CacheOptions(Options, total=False):
-    serializer: Serializer
+class LoadOptions(Options, total=False):
     lease: Duration
+    """The duration of a fill lease, which is renewed during a load: 5 seconds by default, and at most 60."""
     load_max: Duration
+    """Renewal stops after this time, so that a hung loader does not block its key: 300 seconds by default."""
+
+
+class CacheOptions(LoadOptions, total=False):
+    serializer: Serializer
 
 
 class Settings:
@@ -47,14 +63,28 @@ class Settings:
         if not isinstance(self.fail_open, bool):  # The string "false" would count as true.
             raise TypeError(f"invalid fail_open {self.fail_open!r}: expected True or False")
         self.serializer: Serializer = options.get("serializer", json)
-        self.read_arguments = (b"FILL", self.lease_ms) + ((b"REFRESH", self.refresh_ms) if self.refresh_ms else ())
 
     def dumps(self, value: object) -> bytes:
         data = self.serializer.dumps(value)
         return data.encode() if isinstance(data, str) else data
 
     def loads(self, data: bytes | None) -> Any:
-        return None if data is None else self.serializer.loads(data)
+        if data is None:
+            return None
+        return _json_or_raw(data) if self.serializer is json else self.serializer.loads(data)
+
+
+def _json_or_raw(data: bytes) -> Any:
+    """Other clients store strings and bytes without JSON. Those are valid values, which a load must not replace."""
+    try:
+        text = data.decode()
+    except UnicodeDecodeError:
+        return data
+
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
 
 
 def milliseconds(name: str, duration: Duration, least: float = 0.001, most: float = 1e9) -> int:
@@ -66,13 +96,26 @@ def milliseconds(name: str, duration: Duration, least: float = 0.001, most: floa
     return round(seconds * 1000)
 
 
-def strings(name: str, values: str | Iterable[str]) -> list[str]:
-    """Returns the distinct keys or tags. A string counts as one, although it is iterable."""
+def distinct_tags(values: Tags) -> list[str]:
+    """Returns the distinct tags. A string counts as one, although it is iterable."""
     items = [values] if isinstance(values, (str, bytes)) or not isinstance(values, Iterable) else list(values)
     for item in items:
         if not isinstance(item, str):
-            raise TypeError(f"invalid {name} {item!r}: expected a str, not {type(item).__name__}")
+            raise TypeError(f"invalid tag {item!r}: expected a str, not {type(item).__name__}")
     return list(dict.fromkeys(items))
+
+
+def checked_key(key: object) -> Key:
+    if not isinstance(key, (str, bytes)):
+        raise TypeError(f"invalid key {key!r}: expected str or bytes, not {type(key).__name__}")
+    return key
+
+
+def distinct_keys(keys: Key | Iterable[Key]) -> list[Key]:
+    """Returns the keys without repetitions. A string counts as one key, although it is iterable."""
+    if isinstance(keys, (str, bytes)) or not isinstance(keys, Iterable):
+        return [checked_key(keys)]
+    return list(dict.fromkeys(checked_key(key) for key in keys))
 
 
 def expand(template: str | Callable[..., Any], call: inspect.BoundArguments) -> Any:

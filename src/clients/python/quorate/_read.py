@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import Any
 
+from ._backend import Backend, Fill
 from ._errors import CacheUnavailable, WaitTimeout
-from ._options import Settings, Tags, strings
-from ._runtime import Command, Runtime
+from ._options import Key, Settings, Tags, distinct_tags
 
 _log = logging.getLogger("quorate")
 # The keys whose loaders the current thread or task is running.
-_loading: ContextVar[frozenset[tuple[Hashable, str]]] = ContextVar("quorate_loading", default=frozenset())
+_loading: ContextVar[frozenset[tuple[Hashable, Key]]] = ContextVar("quorate_loading", default=frozenset())
 
 
 @dataclass(eq=False)
@@ -32,21 +32,21 @@ class Flight:
 class Flights:
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._table: dict[tuple[Hashable, str], Flight] = {}
+        self._table: dict[tuple[Hashable, Key], Flight] = {}
 
-    def join(self, runtime: Runtime, key: str) -> tuple[Flight, bool]:
+    def join(self, backend: Backend, key: Key) -> tuple[Flight, bool]:
         """Returns the key's flight, and whether this call created it."""
-        created = Flight(runtime.event())
+        created = Flight(backend.runtime.event())
         with self._mutex:
-            flight = self._table.setdefault((runtime.scope, key), created)
+            flight = self._table.setdefault((backend.scope, key), created)
         return flight, flight is created
 
-    def take(self, runtime: Runtime, key: str, only: Flight | None = None) -> Flight:
+    def take(self, backend: Backend, key: Key, only: Flight | None = None) -> Flight:
         """Removes the key's flight, so that no more callers join it. Without one, returns an empty flight."""
         with self._mutex:
-            flight = self._table.get((runtime.scope, key))
+            flight = self._table.get((backend.scope, key))
             found = flight is not None and only in (None, flight)
-            return self._table.pop((runtime.scope, key)) if found else Flight(runtime.event())
+            return self._table.pop((backend.scope, key)) if found else Flight(backend.runtime.event())
 
 
 _flights = Flights()
@@ -59,22 +59,21 @@ if hasattr(os, "register_at_fork"):
 class Read:
     """One call that reads keys, loads those for which it gets a lease, and waits for the others."""
 
-    runtime: Runtime
+    backend: Backend
     settings: Settings
-    loader: Callable[[list[str]], Awaitable[Mapping[str, Any]]]
-    tags: Callable[[str], Tags]
-    values: dict[str, Any] = field(default_factory=dict)
-    leases: dict[str, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
-    unreadable: dict[str, bytes] = field(default_factory=dict)  # The latest reads that the serializer has refused.
-    discarded: set[str] = field(default_factory=set)  # The keys whose unreadable value this call has deleted.
+    loader: Callable[[list[Any]], Awaitable[Mapping[Any, Any]]]
+    tags: Callable[[Any], Tags]
+    values: dict[Key, Any] = field(default_factory=dict)
+    leases: dict[Key, int] = field(default_factory=dict)  # The fill tokens that are neither used nor released.
+    unreadable: dict[Key, bytes] = field(default_factory=dict)  # The latest reads that the serializer has refused.
+    discarded: set[Key] = field(default_factory=set)  # The keys whose unreadable value this call has deleted.
 
-    async def request(self, keys: list[str]) -> dict[str, Any]:
-        if self.settings.fail_open and (outage := self.runtime.outage()):
+    async def request(self, keys: list[Key]) -> dict[Key, Any]:
+        if self.settings.fail_open and (outage := self.backend.outage()):
             return dict.fromkeys(keys, outage)
-        commands = [("CACHE.GET", key, *self.settings.read_arguments) for key in keys]
-        return dict(zip(keys, await self.runtime.batch(commands)))
+        return dict(zip(keys, await self.backend.read(keys, self.settings)))
 
-    async def resolve(self, replies: dict[str, Any]) -> dict[str, Any]:
+    async def resolve(self, replies: dict[Key, Any]) -> dict[Key, Any]:
         """Returns a value or None for each key, given the replies to the first reads."""
         keys = list(replies)
         deadline = None
@@ -88,7 +87,7 @@ class Read:
                     continue
                 # A loader that reads its own key would wait for itself.
                 own = _loading.get()
-                await self._load_uncached([k for k in keys if k not in self.values and (self.runtime.scope, k) in own])
+                await self._load_uncached([k for k in keys if k not in self.values and (self.backend.scope, k) in own])
                 if not (pending := [key for key in keys if key not in self.values]):
                     return self.values
                 deadline = deadline or monotonic() + self.settings.wait_ms / 1000
@@ -102,26 +101,26 @@ class Read:
         await self._load_uncached([key for key in keys if key not in self.values])
         return self.values
 
-    async def _load_uncached(self, keys: list[str]) -> None:
+    async def _load_uncached(self, keys: list[Key]) -> None:
         if keys:
             self.values |= {key: self.settings.loads(data) for key, data in (await self._load(keys)).items()}
 
-    async def _discard_unreadable(self) -> dict[str, Any]:
+    async def _discard_unreadable(self) -> dict[Key, Any]:
         """Deletes the values unless they have changed, and reads the keys again. The second time, it only loads them."""
         unreadable, self.unreadable = self.unreadable, {}
         await self._load_uncached([key for key in unreadable if key in self.discarded])
         keys = [key for key in unreadable if key not in self.discarded]
         self.discarded.update(keys)
-        await self.runtime.batch([("DELEX", key, "IFEQ", unreadable[key]) for key in keys])
+        await self.backend.discard({key: unreadable[key] for key in keys})
         return await self.request(keys)
 
-    def _record(self, replies: dict[str, Any]) -> Exception | None:
-        """Records the leases and values in replies to CACHE.GET, and returns the most serious error among them."""
+    def _record(self, replies: dict[Key, Any]) -> Exception | None:
+        """Records the leases and values in the replies to reads, and returns the most serious error among them."""
         results = {key: reply for key, reply in replies.items() if not isinstance(reply, Exception)}
         self.leases |= {key: token for key, (_, token) in results.items() if token}
         for key, (data, token) in results.items():
             if token:
-                _flights.join(self.runtime, key)
+                _flights.join(self.backend, key)
             if data is not None or token == 0:
                 try:
                     self.values[key] = self.settings.loads(data)
@@ -132,13 +131,13 @@ class Read:
         errors = [reply for reply in replies.values() if isinstance(reply, Exception)]
         return min(errors, key=lambda error: isinstance(error, CacheUnavailable), default=None)
 
-    async def _wait_for(self, key: str, deadline: float) -> dict[str, Any]:
+    async def _wait_for(self, key: Key, deadline: float) -> dict[Key, Any]:
         """Waits for another caller's load. Returns the key's new reply, if this caller has read one."""
         if monotonic() < deadline:
-            flight, created = _flights.join(self.runtime, key)
+            flight, created = _flights.join(self.backend, key)
             if created:
                 return {key: await self._watch(key, flight, deadline)}
-            if await self.runtime.wait(flight.ended, deadline - monotonic()):
+            if await self.backend.runtime.wait(flight.ended, deadline - monotonic()):
                 if flight.error is not None:
                     raise flight.error
                 if flight.accepted:
@@ -146,13 +145,13 @@ class Read:
                 return {}
         raise WaitTimeout(f"{key!r} is still being loaded after {self.settings.wait_ms / 1000:g} s: increase `wait`")
 
-    async def _watch(self, key: str, flight: Flight, deadline: float) -> Any:
+    async def _watch(self, key: Key, flight: Flight, deadline: float) -> Any:
         """Waits at the server on behalf of the whole flight, so that the flight occupies only one connection."""
-        reply: Any = [None, None]
+        reply: Any = (None, None)
         try:
-            while reply == [None, None] and (left := deadline - monotonic()) > 0:
-                wait_ms = math.ceil(min(left, self.runtime.block_seconds) * 1000)
-                reply = await self.runtime.send("CACHE.GET", key, "FILL", self.settings.lease_ms, "WAIT", wait_ms)
+            while _is_being_loaded(reply) and (left := deadline - monotonic()) > 0:
+                wait_ms = math.ceil(min(left, self.backend.block_seconds) * 1000)
+                reply = await self.backend.wait_for_fill(key, self.settings, wait_ms)
                 if not isinstance(reply, Exception) and reply[1]:
                     self.leases[key] = reply[1]
                 if flight.error is not None:
@@ -160,10 +159,10 @@ class Read:
             return reply
         finally:
             if key not in self.leases:
-                _flights.take(self.runtime, key, only=flight).ended.set()
+                _flights.take(self.backend, key, only=flight).ended.set()
 
-    async def _load(self, keys: list[str]) -> dict[str, bytes | None]:
-        outer = _loading.set(_loading.get() | {(self.runtime.scope, key) for key in keys})
+    async def _load(self, keys: list[Key]) -> dict[Key, bytes | None]:
+        outer = _loading.set(_loading.get() | {(self.backend.scope, key) for key in keys})
         try:
             loaded = await self.loader(list(keys))
         finally:
@@ -175,10 +174,10 @@ class Read:
         return {key: None if (value := loaded.get(key)) is None else self.settings.dumps(value) for key in keys}
 
     async def _load_and_fill(self) -> None:
-        finished = self.runtime.event()
+        finished = self.backend.runtime.event()
         try:
-            self.runtime.spawn(self._renew(dict(self.leases), finished))
-            tags = {key: strings("tag", self.tags(key)) for key in self.leases}
+            self.backend.runtime.spawn(self._renew(dict(self.leases), finished))
+            tags = {key: distinct_tags(self.tags(key)) for key in self.leases}
             loaded = await self._load(list(self.leases))
             self.values |= {key: self.settings.loads(data) for key, data in loaded.items()}
         except Exception as error:
@@ -193,21 +192,21 @@ class Read:
         finally:
             finished.set()
 
-    async def _fill(self, loaded: dict[str, bytes | None], tags: dict[str, list[str]]) -> None:
+    async def _fill(self, loaded: dict[Key, bytes | None], tags: dict[Key, list[str]]) -> None:
         # A caller that arrives after the fill was sent may have arrived after an invalidation too. It must not get
         # this result, so the flights leave the table first.
-        flights = {key: _flights.take(self.runtime, key) for key in loaded}
+        flights = {key: _flights.take(self.backend, key) for key in loaded}
         failure = None
         try:
-            commands = [self._fill_command(key, data, tags[key]) for key, data in loaded.items()]
-            for key, reply in zip(loaded, await self.runtime.batch(commands)):
+            fills = [Fill(key, self.leases[key], data, tags[key]) for key, data in loaded.items()]
+            for key, reply in zip(loaded, await self.backend.fill(fills, self.settings)):
                 if isinstance(reply, CacheUnavailable):
                     _log.warning("the value of %r may not have been stored: %s", key, reply)
                 elif isinstance(reply, Exception):
                     failure = flights[key].error = reply
                 else:
                     del self.leases[key]
-                    flights[key].accepted = reply == b"OK"
+                    flights[key].accepted = reply
                     flights[key].data = loaded[key]
         finally:
             for flight in flights.values():
@@ -216,30 +215,28 @@ class Read:
         if failure is not None:
             raise failure
 
-    def _fill_command(self, key: str, data: bytes | None, tags: list[str]) -> Command:
-        fill = ("FILL", self.leases[key], *(("TAGS", len(tags), *tags) if tags else ()))
-        if data is not None:
-            return ("CACHE.SET", key, data, *(("PX", self.settings.ttl_ms) if self.settings.ttl_ms else ()), *fill)
-        if self.settings.absent_ttl_ms:
-            return ("CACHE.ABSENT", key, "PX", self.settings.absent_ttl_ms, *fill)
-        return ("CACHE.RELEASE", key, self.leases[key])
-
-    async def _renew(self, leases: dict[str, int], finished: Any) -> None:
+    async def _renew(self, leases: dict[Key, int], finished: Any) -> None:
         deadline = monotonic() + self.settings.load_max_ms / 1000
-        while leases and not await self.runtime.wait(finished, self.settings.lease_ms / 3000):
-            commands = [("CACHE.RENEW", key, token, self.settings.lease_ms) for key, token in leases.items()]
-            replies = await self.runtime.batch(commands) if monotonic() < deadline else [0] * len(leases)
+        while leases and not await self.backend.runtime.wait(finished, self.settings.lease_ms / 3000):
+            replies: list[bool | Exception] = [False] * len(leases)
+            if monotonic() < deadline:
+                replies = await self.backend.renew_leases(leases, self.settings.lease_ms)
+
             for key, reply in zip(list(leases), replies):
-                if reply == 0 and not finished.is_set():
+                if reply is False and not finished.is_set():
                     del leases[key]
-                    _flights.take(self.runtime, key).ended.set()
+                    _flights.take(self.backend, key).ended.set()
 
     async def _release(self, error: Exception | None = None) -> None:
         """Ends the flights of the unused leases, and releases the leases. If that fails, they expire."""
         leases, self.leases = self.leases, {}
         for key in leases:
-            flight = _flights.take(self.runtime, key)
+            flight = _flights.take(self.backend, key)
             flight.error = error
             flight.ended.set()
         if leases:
-            await self.runtime.shield(self.runtime.batch([("CACHE.RELEASE", *lease) for lease in leases.items()]))
+            await self.backend.runtime.shield(self.backend.release_leases(leases))
+
+
+def _is_being_loaded(reply: Any) -> bool:
+    return not isinstance(reply, Exception) and reply[0] is None and reply[1] is None

@@ -36,9 +36,9 @@ class QuorateCache(RedisCache):
         )
         quorate = Cache(client, serializer=boxed, **self._quorate_options)
         # Django creates a backend for each thread, and these must share their loads and their failures.
-        runtime = quorate._cache._runtime
-        runtime.scope = scope = (self._servers[0], repr(self._options))
-        runtime.breaker = _breakers.setdefault(scope, runtime.breaker)
+        backend = quorate._redis
+        backend.scope = scope = (self._servers[0], repr(self._options))
+        backend.breaker = _breakers.setdefault(scope, backend.breaker)
         return quorate
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: Any = None) -> Any:

@@ -1,4 +1,4 @@
-"""What is specific to Python. QUORATE_PORT is the standalone port of a running node."""
+"""What is specific to Python in `Cache`. QUORATE_PORT is the standalone port of a running node."""
 
 import asyncio
 import inspect
@@ -47,6 +47,13 @@ class SyncTests(unittest.TestCase):
                 with cache.lock(a) as lock:
                     lock.set(a, b"\xfe")
                 self.assertEqual(cache.get_or_load(a, fail), b"\xfe")
+
+    def test_value_that_is_not_json_is_returned_and_kept(self):
+        for data, expected in [(b"Ann", "Ann"), (b"", ""), (b"\xff", b"\xff"), (b"1\0", "1\0"), (b"123", 123)]:
+            with self.subTest(data):
+                self.client.set(self.key, data)
+                self.assertEqual(self.cache.get_or_load(self.key, fail), expected)
+                self.assertEqual(self.client.get(self.key), data)
 
     def test_keyboard_interrupt_releases_the_lease(self):
         def interrupt():

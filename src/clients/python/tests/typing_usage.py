@@ -45,3 +45,25 @@ async def asynchronous(client: redis.asyncio.Redis | redis.asyncio.RedisCluster)
     async with cache.lock("job") as lock:
         await lock.lost.wait()
         await lock.set("report", [1], ttl=60)
+
+
+def over_http(client: quorate.Client) -> None:
+    quorate.Client(["node1", "node2"], token="secret", timeout=timedelta(seconds=2), discovery=True, ttl=60)
+    quorate.Client("node1", serializer=pickle)  # type: ignore[call-arg]
+    assert_type(client.get(b"key"), quorate.Entry | None)
+    assert_type(client.compare_and_swap("key", 1, "value"), quorate.Written | None)
+    assert_type(client.batch([quorate.Get("a"), quorate.Increment("b", ttl=5)]), list[quorate.Result])
+    assert_type(client.get_or_load_many([b"a"], lambda keys: {key: len(key) for key in keys}), dict[bytes, int])
+
+    with client.lock("job") as lock, client.watch("user:") as changes:
+        assert_type(client.increment("runs", lock=lock), int)
+        assert_type(next(changes), quorate.Event)
+
+
+async def over_http_with_asyncio(client: quorate.asyncio.Client) -> None:
+    assert_type(await client.set("key", b"value", if_absent=True), quorate.Written)
+    assert_type([entry async for entry in client.scan("user:")], list[quorate.Entry])
+
+    async with client.watch() as changes:
+        async for event in changes:
+            assert_type(event.entry, quorate.Entry | None)

@@ -1,0 +1,1 @@
+"""The operations of `driver.py`, for each kind of client."""

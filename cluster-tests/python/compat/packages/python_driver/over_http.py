@@ -1,0 +1,272 @@
+"""The drivers of the HTTP clients."""
+
+import asyncio
+import contextlib
+import itertools
+import json
+import threading
+from base64 import b64decode, b64encode
+
+import quorate
+import quorate.asyncio
+from python_driver.cache import CONFIG, AsyncDriver, SyncDriver, load, seconds
+
+
+def client_options():
+    options = {name: CONFIG[name] for name in ("namespace", "token", "ca_file", "discovery") if CONFIG.get(name)}
+    return options | seconds(CONFIG, "timeout", "hedge_delay", "lease", "load_max")
+
+
+def describe_error(error):
+    if isinstance(error, quorate.Refused):
+        name = error.type or f"http-{error.status}"
+    elif isinstance(error, quorate.Unreachable):
+        name = "unreachable"
+    elif isinstance(error, quorate.Timeout):
+        name = "timeout"
+    else:
+        name = "invalid" if isinstance(error, (TypeError, ValueError)) else "other"
+
+    outcome = {"outcome": error.outcome} if getattr(error, "outcome", None) else {}
+    return {"error": name, "message": f"{type(error).__name__}: {error}", **outcome}
+
+
+def read_key(key):
+    return key if isinstance(key, str) else b64decode(key["b64"])
+
+
+def write_key(key):
+    return key if isinstance(key, str) else {"b64": b64encode(key).decode()}
+
+
+def read_value(value):
+    if "b64" in value:
+        return b64decode(value["b64"])
+    return json.loads(value["json"]) if "json" in value else value["text"]
+
+
+def write_value(value):
+    if isinstance(value, bytes):
+        return {"b64": b64encode(value).decode()}
+    if isinstance(value, str):
+        return {"text": value}
+    return {"json": json.dumps(value, separators=(",", ":"), ensure_ascii=False)}
+
+
+def read_arguments(request):
+    """Returns the arguments of a method for one key, or of the corresponding operation."""
+    arguments = {"key": read_key(request["key"]), **seconds(request, "ttl")}
+    arguments |= {name: request[name] for name in ("keep_ttl", "tags", "if_absent", "if_present") if request.get(name)}
+    arguments |= {name: int(request[name]) for name in ("by", "version", "if_version") if request.get(name) is not None}
+    if "value" in request:
+        arguments["value"] = read_value(request["value"])
+    return arguments
+
+
+def read_operations(operations):
+    classes = {
+        "get": quorate.Get,
+        "set": quorate.Set,
+        "delete": quorate.Delete,
+        "incr": quorate.Increment,
+        "touch": quorate.Touch,
+    }
+    return [classes[operation["op"]](**read_arguments(operation)) for operation in operations]
+
+
+def read_transaction(request):
+    compare = [
+        quorate.Compare(**read_arguments(part), present=part.get("present")) for part in request.get("compare", [])
+    ]
+    return {
+        "compare": compare,
+        "then": read_operations(request.get("then", [])),
+        "otherwise": read_operations(request.get("else", [])),
+    }
+
+
+def write_result(result):
+    match result:
+        case None | bool():
+            return result
+        case int():
+            return str(result)
+        case quorate.Entry(key, value, version, expires_in_ms):
+            return {
+                "key": write_key(key),
+                "value": write_value(value),
+                "version": str(version),
+                "expires_in_ms": expires_in_ms,
+            }
+        case quorate.Written(version, created):
+            return {"version": str(version), "created": created}
+        case list():
+            return [
+                describe_error(item) if isinstance(item, Exception) else {"ok": write_result(item)} for item in result
+            ]
+        case quorate.TransactionResult(succeeded, results):
+            return {"succeeded": succeeded, "results": write_result(results)}
+        case quorate.Voters(leader, voters):
+            return {"leader": leader, "voters": voters}
+    raise AssertionError(f"unexpected result {result!r}")
+
+
+def write_event(event):
+    fields = {"type": event.type}
+    if event.key is not None:
+        fields["key"] = write_key(event.key)
+    if event.version is not None:
+        fields["version"] = str(event.version)
+    if event.entry is not None:
+        fields["value"] = write_value(event.entry.value)
+    return fields
+
+
+def scan_arguments(request):
+    page_size = {"page_size": request["page_size"]} if request.get("page_size") is not None else {}
+    return {"prefix": read_key(request["prefix"]), **page_size}
+
+
+def debug_strings(client):
+    """Prints the client, and its attributes and theirs."""
+    attributes = [vars(value) for value in vars(client).values() if hasattr(value, "__dict__")]
+    return f"{client} {client!r} {vars(client)} {attributes}"
+
+
+# These operations are one call, whose result is converted by `write_result`. With asyncio, the call is awaited first.
+CALLS = {
+    "kv_get": lambda client, request: client.get(**read_arguments(request)),
+    "kv_set": lambda client, request: client.set(**read_arguments(request)),
+    "kv_delete": lambda client, request: client.delete(**read_arguments(request)),
+    "kv_cas": lambda client, request: client.compare_and_swap(**read_arguments(request)),
+    "kv_incr": lambda client, request: client.increment(**read_arguments(request)),
+    "kv_touch": lambda client, request: client.touch(**read_arguments(request)),
+    "kv_batch": lambda client, request: client.batch(read_operations(request["operations"])),
+    "kv_txn": lambda client, request: client.transaction(**read_transaction(request)),
+    "voters": lambda client, request: client.voters(request["group"]),
+}
+# These are the other operations whose errors `describe_error` names. Loads and locks have the names of the Redis drivers.
+OTHER_OPERATIONS = {"kv_scan", "watch", "watch_next", "watch_close", "invalidate_prefix", "add_voter", "remove_voter"}
+
+
+class SyncHttpDriver(SyncDriver):
+    def __init__(self):
+        self.client = quorate.Client(CONFIG["endpoints"], **client_options())
+        self.watches = {}
+        super().__init__(self.client)
+
+    def call(self, request):
+        return write_result(CALLS[request["op"]](self.client, request))
+
+    def read(self, key):
+        return self.client.get(key).value
+
+    def delete(self, request):
+        for key in request["keys"]:
+            self.client.delete(key)
+        return True
+
+    def plain_get(self, request):
+        if (entry := self.client.get(request["key"])) is not None:
+            return entry.value
+        value = load(request)
+        self.client.set(request["key"], value, **seconds(request, "ttl"))
+        return value
+
+    def kv_scan(self, request):
+        return [write_result(entry) for entry in self.client.scan(**scan_arguments(request))]
+
+    def watch(self, request):
+        self.watches[request["id"]] = contextlib.ExitStack().enter_context(
+            self.client.watch(read_key(request["prefix"]))
+        )
+        return True
+
+    def watch_next(self, request):
+        return [write_event(event) for event in itertools.islice(self.watches[request["handle"]], request["count"])]
+
+    def watch_close(self, request):
+        self.watches.pop(request["handle"]).close()
+        return True
+
+    def invalidate_prefix(self, request):
+        self.client.invalidate_prefix(read_key(request["prefix"]))
+        return True
+
+    def add_voter(self, request):
+        self.client.add_voter(request["group"], request["node"])
+        return True
+
+    def remove_voter(self, request):
+        self.client.remove_voter(request["group"], request["node"])
+        return True
+
+    def debug_strings(self, request):
+        return debug_strings(self.client)
+
+    def resources(self, request):
+        async def count_tasks(transport):
+            return len(asyncio.all_tasks())
+
+        # The driver's own pool keeps its idle threads, so only those of the package count.
+        threads = [thread for thread in threading.enumerate() if thread.name.startswith("quorate")]
+        return {"tasks": len(threads) + self.client._bridge.run(count_tasks)}
+
+
+class AsyncHttpDriver(AsyncDriver):
+    def __init__(self):
+        self.client = quorate.asyncio.Client(CONFIG["endpoints"], **client_options())
+        self.watches = {}
+        super().__init__(self.client)
+
+    async def call(self, request):
+        return write_result(await CALLS[request["op"]](self.client, request))
+
+    async def read(self, key):
+        return (await self.client.get(key)).value
+
+    async def delete(self, request):
+        for key in request["keys"]:
+            await self.client.delete(key)
+        return True
+
+    async def plain_get(self, request):
+        if (entry := await self.client.get(request["key"])) is not None:
+            return entry.value
+        value = await asyncio.to_thread(load, request)
+        await self.client.set(request["key"], value, **seconds(request, "ttl"))
+        return value
+
+    async def kv_scan(self, request):
+        return [write_result(entry) async for entry in self.client.scan(**scan_arguments(request))]
+
+    async def watch(self, request):
+        watch = self.client.watch(read_key(request["prefix"]))
+        self.watches[request["id"]] = await contextlib.AsyncExitStack().enter_async_context(watch)
+        return True
+
+    async def watch_next(self, request):
+        watch = self.watches[request["handle"]]
+        return [write_event(await anext(watch)) for _ in range(request["count"])]
+
+    async def watch_close(self, request):
+        await self.watches.pop(request["handle"]).aclose()
+        return True
+
+    async def invalidate_prefix(self, request):
+        await self.client.invalidate_prefix(read_key(request["prefix"]))
+        return True
+
+    async def add_voter(self, request):
+        await self.client.add_voter(request["group"], request["node"])
+        return True
+
+    async def remove_voter(self, request):
+        await self.client.remove_voter(request["group"], request["node"])
+        return True
+
+    async def debug_strings(self, request):
+        return debug_strings(self.client)
+
+    async def resources(self, request):
+        return {"tasks": len(asyncio.all_tasks())}

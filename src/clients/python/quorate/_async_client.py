@@ -1,0 +1,219 @@
+"""The HTTP client for asyncio."""
+
+from collections.abc import AsyncIterator, Iterable
+from typing import Self, Unpack, cast
+
+from ._async_cache import BaseCache, Lock
+from ._http import api
+from ._http.backend import HttpBackend, load_options
+from ._http.encoding import Put
+from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
+from ._http.transport import Transport
+from ._http.watch import Feed
+from ._options import Duration, Key, Tags
+from ._runtime import Runtime
+from ._types import (
+    Compare,
+    Delete,
+    Entry,
+    Event,
+    Increment,
+    Operation,
+    Result,
+    Touch,
+    TransactionResult,
+    Voters,
+    Written,
+)
+
+
+class Watch:
+    """An iterator of changes that is open during an `async with` block. After a failure, it resumes without a gap.
+
+    It waits for as long as the cluster is unavailable, and raises a refusal that is not transient. Cancelling the wait
+    for an event loses none.
+    """
+
+    def __init__(self, transport: Transport, prefix: Key, after: str | None) -> None:
+        self._feed = Feed(transport, prefix, after)
+        self._was_opened = False
+
+    async def __aenter__(self) -> Self:
+        if self._was_opened:
+            raise RuntimeError("this watch has been used: call watch() for each `async with` block")
+        self._was_opened = True
+        await self._feed.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        if not self._was_opened:
+            raise RuntimeError("this watch is not open: use `async with client.watch(...) as changes`")
+        if (event := await self._feed.next()) is None:
+            raise StopAsyncIteration
+        return event
+
+    async def aclose(self) -> None:
+        """Ends the iteration, also in another task that is waiting for an event."""
+        await self._feed.close()
+
+
+class Client(BaseCache):
+    """Like `quorate.Client`, for one event loop. Close it with `aclose` or `async with`.
+
+    Cancelling a call cancels its attempts. The outcome of a cancelled write is unknown.
+    """
+
+    def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
+        self._transport = transport = Transport(HttpOptions(endpoints, options))
+        backend = HttpBackend(Runtime(), transport.options.timeout, lambda work: work(transport))
+        super().__init__(backend, load_options(options))
+
+    def __repr__(self) -> str:
+        return f"quorate.asyncio.Client({self._transport.options.describe()})"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Closes the connections. Calls in flight and later calls raise Closed."""
+        await self._transport.close()
+
+    async def get(self, key: Key) -> Entry | None:
+        """Returns the entry of a key, or None if it is missing. It sees every write that was acknowledged before."""
+        return await api.get(self._transport, key)
+
+    async def set(
+        self,
+        key: Key,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        tags: Tags = (),
+        if_version: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        lock: Lock | None = None,
+    ) -> Written:
+        """Stores a str, bytes or any other JSON value, and replaces the tags of the key.
+
+        Without `ttl`, the key gets the namespace's default TTL, or with `keep_ttl` keeps its own. `math.inf` means no
+        expiry. At most one condition can be given, and VersionMismatch is raised if it is false.
+        """
+        operation = Put(
+            key,
+            value,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            tags=tags,
+            if_version=if_version,
+            if_absent=if_absent,
+            if_present=if_present,
+        )
+        return cast(Written, await api.write(self._transport, operation, api.Fence.of(lock)))
+
+    async def delete(self, key: Key, *, if_version: int | None = None, lock: Lock | None = None) -> bool:
+        """Deletes a key, and returns whether it existed. Raises VersionMismatch if `if_version` is not its version."""
+        return cast(bool, await api.write(self._transport, Delete(key, if_version=if_version), api.Fence.of(lock)))
+
+    async def compare_and_swap(
+        self,
+        key: Key,
+        version: int,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        tags: Tags = (),
+        lock: Lock | None = None,
+    ) -> Written | None:
+        """Like `set` with `if_version`, but returns None if the key has another version or is missing."""
+        operation = Put(key, value, ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
+        return await api.compare_and_swap(self._transport, operation, api.Fence.of(lock))
+
+    async def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None, lock: Lock | None = None) -> int:
+        """Adds to a signed 64-bit counter, and returns its new value. Raises NotANumber if the value is no integer.
+
+        A missing key starts at 0 and gets `ttl`. An existing key keeps its TTL.
+        """
+        return cast(int, await api.write(self._transport, Increment(key, by, ttl=ttl), api.Fence.of(lock)))
+
+    async def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None) -> bool:
+        """Gives a key a new TTL, or none with `math.inf`. Returns whether the key existed."""
+        return await api.touch(self._transport, Touch(key, ttl), api.Fence.of(lock))
+
+    async def batch(self, operations: Iterable[Operation]) -> list[Result]:
+        """Executes independent operations in one request, and returns their results in order.
+
+        The result of a failed operation is its exception, which has its own `outcome` and is not raised. The call
+        itself raises only if it has no results at all.
+        """
+        return await api.batch(self._transport, list(operations))
+
+    async def transaction(
+        self,
+        *,
+        compare: Iterable[Compare] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        lock: Lock | None = None,
+    ) -> TransactionResult:
+        """Atomically executes `then` if every comparison is true, and else `otherwise`. The keys may be in any groups.
+
+        An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
+        """
+        return await api.transaction(self._transport, list(compare), list(then), list(otherwise), api.Fence.of(lock))
+
+    async def scan(self, prefix: Key = "", *, page_size: int = 100) -> AsyncIterator[Entry]:
+        """Yields the entries whose keys begin with a prefix, in no particular order.
+
+        It reads `page_size` keys at a time, at most 1,000. The pages are no snapshot of one moment.
+        """
+        cursor = None
+        while True:
+            entries, cursor = await api.scan_page(self._transport, prefix, page_size, cursor)
+            for entry in entries:
+                yield entry
+            if cursor is None:
+                return
+
+    def watch(self, prefix: Key = "", *, after: str | None = None) -> Watch:
+        """Returns a context manager that reports the changes of the keys with a prefix.
+
+        It reports every change from the start of the block, or else those after the event whose cursor is `after`.
+        """
+        return Watch(self._transport, prefix, after)
+
+    async def invalidate_prefix(self, prefix: Key) -> None:
+        """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
+
+        Like `invalidate`, it is never hedged. If it fails with the outcome `unknown`, call it again.
+        """
+        await api.invalidate_prefix(self._transport, prefix)
+
+    async def voters(self, group: int) -> Voters:
+        """Returns the leader and the members of a Raft group."""
+        return await api.voters(self._transport, group)
+
+    async def add_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
+        """Makes a node a voter of a group, and waits until the change is complete.
+
+        If it fails with the outcome `unknown`, list the voters, and call it again.
+        """
+        await api.add_voter(self._transport, group, node, timeout)
+
+    async def remove_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
+        """Removes a voter from a group, and waits until the change is complete.
+
+        If it fails with the outcome `unknown`, list the voters, and call it again.
+        """
+        await api.remove_voter(self._transport, group, node, timeout)

@@ -1,0 +1,260 @@
+"""The calls of both HTTP clients, as coroutines over a Transport. The clients document them."""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote
+
+from .._errors import Error, Refused, Timeout
+from .._lock import BaseLock
+from .._options import Duration, Key, milliseconds
+from .._types import (
+    Compare,
+    Delete,
+    Entry,
+    Get,
+    Increment,
+    Operation,
+    Result,
+    Touch,
+    TransactionResult,
+    Voters,
+    Written,
+)
+from . import encoding, refusals
+from .batch import BatchResults
+from .encoding import Put
+from .messages import Kind, Request, Response
+from .transport import Transport
+
+T = TypeVar("T")
+_PAGE_SIZE_MAX = 1000
+_OPERATION_POLL_SECONDS = 0.1
+
+
+class Fence(NamedTuple):
+    lock_name: str
+    token: int
+
+    @classmethod
+    def of(cls, lock: BaseLock | None) -> "Fence | None":
+        return None if lock is None else cls(lock.name, lock.fence)
+
+    def headers(self) -> dict[str, str]:
+        return {"X-Quorate-Fence": f"{quote(self.lock_name, safe='')}={self.token}"}
+
+
+def target(path: str, node_timeout: float, query: str = "") -> str:
+    return f"{path}?timeout={encoding.duration(node_timeout)}{query}"
+
+
+def hedged_target(transport: Transport, path: str, query: str = "") -> str:
+    """The node's timeout is shorter than the call's, so that a node which cannot serve the call reports why."""
+    return target(path, transport.options.timeout * 0.8, query)
+
+
+def key_request(transport: Transport, method: str, key: Key, parse: Callable[[Response], T]) -> Request[T]:
+    data = encoding.key_bytes(key)
+    segment, headers = encoding.key_location(data)
+    path = f"/v1/kv/{transport.options.namespace_segment}/{segment}"
+    is_read = method == "GET"
+    kind = Kind.READ if is_read else Kind.WRITE
+    return Request(kind, method, hedged_target(transport, path), parse, headers, key=data, accepts_miss=is_read)
+
+
+async def get(transport: Transport, key: Key) -> Entry | None:
+    def parse(response: Response) -> Entry | None:
+        return None if response.status == 404 else encoding.read_entry(response.json())
+
+    return (await transport.send(key_request(transport, "GET", key, parse))).value
+
+
+async def write(transport: Transport, operation: Put | Delete | Increment | Touch, fence: Fence | None) -> Any:
+    method = {Put: "PUT", Delete: "DELETE"}.get(type(operation), "PATCH")
+    request = key_request(
+        transport, method, operation.key, lambda response: encoding.read_success(operation, response.json())
+    )
+    if not isinstance(operation, Delete):
+        request.body = encoding.to_json(encoding.body_fields(operation))
+    if fence is not None:
+        request.headers |= fence.headers()
+
+    conditions = [("If-Match", "*")] if isinstance(operation, Put) and operation.if_present else []
+    if isinstance(operation, (Put, Delete)) and operation.if_version is not None:
+        conditions.append(("If-Match", f'"{encoding.integer("if_version", operation.if_version)}"'))
+    if isinstance(operation, Put) and operation.if_absent:
+        conditions.append(("If-None-Match", "*"))
+    if len(conditions) > 1:
+        raise ValueError("invalid conditions: pass only one of if_version, if_absent and if_present")
+    request.headers.update(conditions)
+
+    return (await transport.send_idempotent(request)).value
+
+
+async def compare_and_swap(transport: Transport, operation: Put, fence: Fence | None) -> Written | None:
+    encoding.integer("version", operation.if_version)  # None would make the write unconditional.
+    try:
+        written: Written = await write(transport, operation, fence)
+    except Refused as refusal:
+        if refusal.type in ("version-mismatch", "miss") and refusal.outcome == "not_applied":
+            return None
+        raise
+    return written
+
+
+async def touch(transport: Transport, operation: Touch, fence: Fence | None) -> bool:
+    try:
+        return bool(await write(transport, operation, fence))
+    except Refused as refusal:
+        if refusal.type == "miss" and refusal.outcome == "not_applied":
+            return False
+        raise
+
+
+async def batch(transport: Transport, operations: list[Operation]) -> list[Result]:
+    if not operations:
+        return []
+
+    results = BatchResults(operations)
+    fields = [encoding.operation_fields(operation, transport.options.namespace) for operation in operations]
+    request = Request(_kind_of(operations), "POST", hedged_target(transport, "/v1/batch"), results.add)
+    request.body = encoding.to_json({"operations": fields})
+    request.key = encoding.key_bytes(operations[0].key)
+
+    send = transport.send_idempotent if request.kind is Kind.WRITE else transport.send
+    try:
+        is_uncertain = (await send(request)).is_uncertain
+    except Error as error:
+        if not results:
+            raise
+        is_uncertain = error.outcome == "unknown"
+    return results.finish(is_uncertain=is_uncertain)
+
+
+async def transaction(
+    transport: Transport, compare: list[Compare], then: list[Operation], otherwise: list[Operation], fence: Fence | None
+) -> TransactionResult:
+    def parse(response: Response) -> TransactionResult:
+        document = response.json()
+        branch = then if document["succeeded"] else otherwise
+        results = [
+            encoding.public_result(operation, encoding.read_result(operation, row))
+            for operation, row in zip(branch, document["results"], strict=True)
+        ]
+        return TransactionResult(document["succeeded"], results)
+
+    namespace = transport.options.namespace
+    body = {
+        "compare": [encoding.comparison_fields(comparison, namespace) for comparison in compare],
+        "then": [encoding.operation_fields(operation, namespace) for operation in then],
+        "else": [encoding.operation_fields(operation, namespace) for operation in otherwise],
+    }
+    request = Request(_kind_of(then + otherwise), "POST", hedged_target(transport, "/v1/txn"), parse)
+    request.body = encoding.to_json(body)
+    if parts := compare or then or otherwise:
+        request.key = encoding.key_bytes(parts[0].key)
+    if fence is not None:
+        request.headers |= fence.headers()
+
+    send = transport.send_idempotent if request.kind is Kind.WRITE else transport.send
+    return (await send(request)).value
+
+
+def _kind_of(operations: Iterable[Operation]) -> Kind:
+    return Kind.READ if all(isinstance(operation, Get) for operation in operations) else Kind.WRITE
+
+
+async def scan_page(
+    transport: Transport, prefix: Key, page_size: int, cursor: str | None
+) -> tuple[list[Entry], str | None]:
+    """Returns the entries of one page, and the cursor of the next page if there is one."""
+    start = encoding.key_bytes(prefix)
+
+    def parse(response: Response) -> tuple[list[Entry], str | None]:
+        page = response.json()
+        entries = map(encoding.read_entry, page["entries"])
+        return [entry for entry in entries if encoding.key_bytes(entry.key).startswith(start)], page["cursor"]
+
+    limit = encoding.integer("page_size", page_size, least=1, most=_PAGE_SIZE_MAX)
+    query = f"&limit={limit}&prefix={quote(encoding.text_prefix(start), safe='')}"
+    if cursor is not None:
+        query += f"&cursor={quote(cursor, safe='')}"
+    path = f"/v1/kv/{transport.options.namespace_segment}"
+    return (await transport.send(Request(Kind.READ, "GET", hedged_target(transport, path, query), parse))).value
+
+
+async def invalidate(transport: Transport, selection: dict[str, Any]) -> None:
+    # Half of the call's timeout leaves time for a second node.
+    timeout = transport.options.timeout
+    request = Request(
+        Kind.WRITE, "POST", target("/v1/invalidate", timeout / 2), lambda response: response.json()["invalidated"]
+    )
+    request.body = encoding.to_json(selection | {"ns": transport.options.namespace})
+    await transport.send_unhedged(request, monotonic() + timeout, retries_unknown=True)
+
+
+async def invalidate_prefix(transport: Transport, prefix: Key) -> None:
+    try:
+        text = encoding.key_bytes(prefix).decode()
+    except UnicodeDecodeError:
+        raise ValueError(f"invalid prefix {prefix!r}: an invalidation needs a prefix that is UTF-8") from None
+    await invalidate(transport, {"prefix": text})
+
+
+def _voters_path(group: int) -> str:
+    return f"/v1/cluster/groups/{encoding.integer('group', group)}/voters"
+
+
+async def voters(transport: Transport, group: int) -> Voters:
+    def parse(response: Response) -> Voters:
+        document = response.json()
+        return Voters(document.get("leader"), list(document["voters"]), list(document["learners"]))
+
+    request = Request(Kind.READ, "GET", hedged_target(transport, _voters_path(group)), parse)
+    return (await transport.send(request)).value
+
+
+async def add_voter(transport: Transport, group: int, node: int, timeout: Duration) -> None:
+    body = encoding.to_json({"node": encoding.integer("node", node)})
+    await _change_voters(transport, "POST", _voters_path(group), body, timeout)
+
+
+async def remove_voter(transport: Transport, group: int, node: int, timeout: Duration) -> None:
+    await _change_voters(transport, "DELETE", f"{_voters_path(group)}/{encoding.integer('node', node)}", None, timeout)
+
+
+class _Progress(NamedTuple):
+    id: str
+    state: str
+    problem: dict[str, Any]
+
+    @classmethod
+    def parse(cls, response: Response) -> "_Progress":
+        document = response.json()
+        error = document.get("error") or {"kind": "internal", "detail": document["detail"]}
+        problem = {"type": f"/problems/{error['kind']}", "detail": error["detail"]}
+        return cls(str(document["id"]), document["state"], problem)
+
+
+async def _change_voters(transport: Transport, method: str, path: str, body: bytes | None, timeout: Duration) -> None:
+    seconds = milliseconds("timeout", timeout) / 1000
+    deadline = monotonic() + seconds
+    query = f"&wait={encoding.duration(seconds * 0.8)}"
+    request = Request(Kind.WRITE, method, target(path, seconds * 0.8, query), _Progress.parse, body=body)
+    progress = await transport.send_unhedged(request, deadline, retries_unknown=False)
+
+    # An operation that has started does not undo its earlier steps, so the outcome of every later error is unknown.
+    poll = Request(Kind.READ, "GET", f"/v1/operations/{quote(progress.id, safe='')}", _Progress.parse)
+    try:
+        while progress.state == "running":
+            if monotonic() + _OPERATION_POLL_SECONDS >= deadline:
+                raise Timeout(f"the operation {progress.id} is still running after {seconds:g} s")
+            await asyncio.sleep(_OPERATION_POLL_SECONDS)
+            progress = (await transport.send(poll, deadline)).value
+
+        if progress.state != "done":
+            raise refusals.from_problem(200, progress.problem)
+    except Error as error:
+        error.outcome = "unknown"
+        raise

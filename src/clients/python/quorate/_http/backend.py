@@ -1,0 +1,136 @@
+"""The backend that gives loads and locks their requests over HTTP."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar, cast
+
+from .._backend import Backend, Fill, Lookup
+from .._errors import CacheUnavailable, Refused
+from .._options import CacheOptions, Key, LoadOptions, Settings
+from .._runtime import Runtime
+from . import api, leases
+from .encoding import ValueSerializer
+from .options import ClientOptions
+from .transport import Transport
+
+T = TypeVar("T")
+Item = TypeVar("Item")
+Work: TypeAlias = Callable[[Transport], Coroutine[Any, Any, T]]
+_BLOCK_SECONDS = 1
+_CONCURRENT_KEYS_MAX = 32  # Each key of a batch needs requests of its own, and so a connection.
+
+
+def load_options(options: ClientOptions) -> CacheOptions:
+    """Returns those options of a client that configure its loads."""
+    selected = {name: value for name, value in options.items() if name in LoadOptions.__annotations__}
+    return cast(CacheOptions, selected | {"serializer": ValueSerializer()})
+
+
+class HttpBackend(Backend):
+    """`execute` runs a coroutine in the event loop of the client's Transport."""
+
+    def __init__(self, runtime: Runtime, timeout: float, execute: Callable[[Work[Any]], Awaitable[Any]]) -> None:
+        super().__init__(runtime, timeout, _BLOCK_SECONDS)
+        self._execute = execute
+
+    async def ping(self) -> None:
+        await self._call(leases.ping)
+
+    async def read(self, keys: Sequence[Key], settings: Settings) -> list[Lookup | Exception]:
+        return await self._call_each(
+            keys, lambda transport, key: leases.read(transport, key, settings.lease_ms, settings.refresh_ms, 0)
+        )
+
+    async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Lookup | Exception:
+        [reply] = await self._call_each(
+            [key], lambda transport, key: leases.read(transport, key, settings.lease_ms, 0, wait_ms)
+        )
+        return reply
+
+    async def discard(self, values: Mapping[Key, bytes]) -> None:
+        raise AssertionError("a value that was read over HTTP has already been parsed, so it is never unreadable")
+
+    async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
+        return await self._call_each(fills, lambda transport, fill: leases.fill(transport, fill, settings))
+
+    async def renew_leases(self, tokens: Mapping[Key, int], lease_ms: int, /) -> list[bool | Exception]:
+        return await self._call_each(
+            list(tokens), lambda transport, key: leases.renew(transport, key, tokens[key], lease_ms)
+        )
+
+    async def release_leases(self, tokens: Mapping[Key, int], /) -> None:
+        await self._call_each(list(tokens), lambda transport, key: leases.release(transport, key, tokens[key]))
+
+    async def invalidate(self, tags: list[str]) -> Exception | None:
+        return await self._call(lambda transport: api.invalidate(transport, {"tags": tags}))
+
+    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> int | None | Exception:
+        body = {"owner": owner, "ttl_ms": ttl_ms}
+        return await self._call(lambda transport: leases.put_lock(transport, name, body, max(0, wait_ms)))
+
+    async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> int | None | Exception:
+        body = {"owner": owner, "ttl_ms": ttl_ms, "fence": fence}
+        return await self._call(lambda transport: leases.put_lock(transport, name, body, 0))
+
+    async def release_lock(self, name: str, owner: str) -> bool | Exception:
+        return await self._call(lambda transport: leases.release_lock(transport, name, owner))
+
+    async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:
+        lock = api.Fence(name, fence)
+        return await self._call(lambda transport: leases.set_fenced(transport, lock, key, data, ttl_ms))
+
+    async def _call(self, work: Work[T]) -> T | Exception:
+        reply: T | Exception
+        try:
+            reply = await self._execute(work)
+        except Exception as error:
+            reply = error
+        self.breaker.record(not isinstance(reply, CacheUnavailable))
+        return reply
+
+    async def _call_each(
+        self, items: Sequence[Item], work: Callable[[Transport, Item], Coroutine[Any, Any, T]]
+    ) -> list[T | Exception]:
+        if not items:
+            return []
+
+        replies: list[T | Exception]
+        try:
+            replies = await self._execute(lambda transport: _for_each(items, lambda item: work(transport, item)))
+        except Exception as error:
+            replies = [error] * len(items)
+        self.breaker.record(not all(isinstance(reply, CacheUnavailable) for reply in replies))
+        return replies
+
+
+async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]]) -> list[T | Exception]:
+    """Runs the requests of a load concurrently, and returns their results and errors in order."""
+    replies: dict[int, T | Exception] = {}
+    pending = enumerate(items)
+    outage: CacheUnavailable | None = None
+
+    async def run_pending() -> None:
+        nonlocal outage
+        for index, item in pending:
+            # Once the cache is unavailable, each further key would only add another timeout.
+            try:
+                replies[index] = outage or await work(item)
+            except Exception as error:
+                replies[index] = failure = _for_load(error)
+                if isinstance(failure, CacheUnavailable):
+                    outage = failure
+
+    if len(items) == 1:
+        await run_pending()
+    else:
+        await asyncio.gather(*(run_pending() for _ in range(min(len(items), _CONCURRENT_KEYS_MAX))))
+    return [replies[index] for index in range(len(items))]
+
+
+def _for_load(error: Exception) -> Exception:
+    """A load treats a full cache as an unavailable one, as it does over Redis, so that it can fail open."""
+    if not isinstance(error, Refused) or error.status != 507:
+        return error
+    unavailable = CacheUnavailable(f"the cache is full: {error}")
+    unavailable.__cause__ = error
+    return unavailable

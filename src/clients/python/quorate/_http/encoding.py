@@ -1,0 +1,193 @@
+"""The representation of keys, values and operations in the HTTP API."""
+
+import json
+import math
+import re
+from base64 import b64decode, b64encode
+from dataclasses import dataclass
+from typing import Any, assert_never
+from urllib.parse import quote
+
+from .._errors import Refused
+from .._options import Duration, Key, checked_key, distinct_tags, milliseconds
+from .._types import Compare, Delete, Entry, Get, Increment, Operation, Result, Set, Touch, Written
+from . import refusals
+
+_PATH_KEY = re.compile(rb"[ -.0-~]{1,1024}")  # Printable ASCII, except `/`.
+_NODE_SECONDS_MAX = 60
+_TTL_SECONDS_MAX = 100 * 365 * 86_400
+_encoder = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Put(Set):
+    """A Set outside a batch or a transaction, where the API accepts two more options."""
+
+    keep_ttl: bool = False
+    if_present: bool = False
+
+
+def to_json(document: object) -> bytes:
+    return _encoder.encode(document).encode()
+
+
+def duration(seconds: float) -> str:
+    """Formats a timeout or a wait for a query, within the limits of the API."""
+    return f"{max(1, round(min(seconds, _NODE_SECONDS_MAX) * 1000))}ms"
+
+
+def key_bytes(key: Key) -> bytes:
+    key = checked_key(key)
+    return key.encode() if isinstance(key, str) else key
+
+
+def key_location(key: bytes) -> tuple[str, dict[str, str]]:
+    """Returns the last segment of a key's path, and its headers. A key that a proxy might normalise uses a header."""
+    if _PATH_KEY.fullmatch(key) and key not in (b".", b".."):
+        return quote(key, safe=""), {}
+    return "", {"X-Quorate-Key": b64encode(key).decode()}
+
+
+def text_prefix(prefix: bytes) -> str:
+    """Returns the longest start of a prefix that is UTF-8, because a query can contain nothing else."""
+    try:
+        return prefix.decode()
+    except UnicodeDecodeError as error:
+        return prefix[: error.start].decode()
+
+
+def key_fields(key: Key) -> dict[str, Any]:
+    return {"key": key} if isinstance(key, str) else {"key_b64": b64encode(key_bytes(key)).decode()}
+
+
+def read_key(fields: Any) -> Key:
+    return b64decode(fields["key_b64"]) if "key_b64" in fields else str(fields["key"])
+
+
+def value_fields(value: object) -> dict[str, Any]:
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return {"value_b64": b64encode(value).decode()}
+    return {"value": value}
+
+
+def read_value(fields: Any) -> Any:
+    if "value_b64" in fields:
+        return b64decode(fields["value_b64"])
+    value = fields["value"]
+    return value.encode() if isinstance(value, str) and "content_type" in fields else value
+
+
+class ValueSerializer:
+    """The serializer of loads and locks over HTTP. Its data is a JSON object with the fields of a value."""
+
+    def dumps(self, value: Any, /) -> bytes:
+        return to_json(value_fields(value))
+
+    def loads(self, data: bytes, /) -> Any:
+        return read_value(json.loads(data))
+
+
+def read_entry(fields: Any) -> Entry:
+    tags = tuple(fields.get("tags", ()))
+    return Entry(read_key(fields), read_value(fields), int(fields["version"]), fields.get("expires_in_ms"), tags)
+
+
+def integer(name: str, value: object, least: int = 0, most: int = 2**64 - 1) -> int:
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise TypeError(f"invalid {name} {value!r}: expected an int")
+    if not least <= value <= most:
+        raise ValueError(f"invalid {name} {value}: expected between {least} and {most}")
+    return value
+
+
+def _ttl_fields(ttl: Duration | None) -> dict[str, Any]:
+    if ttl is None:
+        return {}
+    return {"ttl_ms": None if ttl == math.inf else milliseconds("ttl", ttl, most=_TTL_SECONDS_MAX)}
+
+
+def body_fields(operation: Set | Increment | Touch) -> dict[str, Any]:
+    """Returns the body of a write of one key. A batch uses the same fields."""
+    match operation:
+        case Set():
+            fields = value_fields(operation.value) | _ttl_fields(operation.ttl)
+            if isinstance(operation, Put) and operation.keep_ttl:
+                if operation.ttl is not None:
+                    raise ValueError("invalid ttl with keep_ttl: pass only one of them")
+                fields["keep_ttl"] = True
+            if tags := distinct_tags(operation.tags):
+                fields["tags"] = tags
+            return fields
+        case Increment():
+            by = integer("by", operation.by, least=-(2**63), most=2**63 - 1)
+            return {"op": "incr", "by": by, "init": 0} | _ttl_fields(operation.ttl)
+        case Touch(ttl=math.inf):
+            return {"op": "persist"}
+        case Touch():
+            return {"op": "touch", "ttl_ms": milliseconds("ttl", operation.ttl, most=_TTL_SECONDS_MAX)}
+
+
+def operation_fields(operation: Operation, namespace: str) -> dict[str, Any]:
+    """Returns an operation of a batch or a transaction."""
+    fields: dict[str, Any]
+    match operation:
+        case Get():
+            fields = {"op": "get"}
+        case Delete():
+            fields = {"op": "delete"}
+        case Set():
+            fields = {"op": "set"} | body_fields(operation) | ({"if_absent": True} if operation.if_absent else {})
+        case Increment() | Touch():
+            fields = body_fields(operation)
+        case _:
+            raise TypeError(f"invalid operation {operation!r}: expected Get, Set, Delete, Increment or Touch")
+
+    if isinstance(operation, (Set, Delete)) and operation.if_version is not None:
+        fields["if_version"] = integer("if_version", operation.if_version)
+    return fields | key_fields(operation.key) | {"ns": namespace}
+
+
+def comparison_fields(comparison: Compare, namespace: str) -> dict[str, Any]:
+    if (comparison.version is None) == (comparison.present is None):
+        raise ValueError(f"invalid comparison {comparison!r}: expected either version or present")
+
+    fields = key_fields(comparison.key) | {"ns": namespace}
+    if comparison.version is not None:
+        return fields | {"version": integer("version", comparison.version)}
+    return fields | {"present": comparison.present}
+
+
+def read_success(operation: Operation, fields: Any) -> Any:
+    match operation:
+        case Get():
+            return read_entry(fields)
+        case Set():
+            return Written(int(fields["version"]), fields["created"])
+        case Delete():
+            return fields["deleted"]
+        case Increment():
+            return int(fields["value"])
+        case Touch():
+            return True
+        case _:
+            assert_never(operation)
+
+
+def read_result(operation: Operation, fields: Any) -> Result:
+    """Converts one result of a batch or a transaction. A missing key is still a refusal here."""
+    if not 200 <= fields["status"] < 300:
+        return refusals.from_problem(fields["status"], fields)
+    result: Result = read_success(operation, fields)
+    return result
+
+
+def public_result(operation: Operation, result: Result) -> Result:
+    """Replaces the refusal of a missing key with the result that the client's method has for it."""
+    if not isinstance(result, Refused):
+        return result
+    if isinstance(operation, Get):
+        result.outcome = None
+        return None if result.type == "miss" else result
+    if isinstance(operation, Touch) and result.type == "miss" and result.outcome == "not_applied":
+        return False
+    return result

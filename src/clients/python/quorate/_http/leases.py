@@ -1,0 +1,152 @@
+"""The requests of fill leases and locks, as coroutines over a Transport. `Backend` describes their results."""
+
+import json
+from collections.abc import Callable
+from time import monotonic
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+from .._backend import Fill, Lookup
+from .._errors import CacheUnavailable, Refused, StaleFence, VersionMismatch
+from .._options import Key, Settings
+from . import api, encoding
+from .call import Call
+from .messages import Kind, Request, Response
+from .transport import Transport
+
+T = TypeVar("T")
+_FILL_READ_SILENCE_SECONDS = 2
+
+
+async def ping(transport: Transport) -> None:
+    await transport.send(Request(Kind.READ, "GET", "/readyz", lambda response: None))
+
+
+async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Lookup:
+    """Reads without a lease first, because a read with `fill` cannot be hedged: its losing copy would keep the lease."""
+
+    def parse_first_read(response: Response) -> tuple[bytes | None, bool]:
+        if response.status == 404:
+            return None, True
+        expires_in_ms = encoding.read_entry(response.json()).expires_in_ms
+        return response.body, bool(refresh_ms) and expires_in_ms is not None and expires_in_ms <= refresh_ms
+
+    first_read = api.key_request(transport, "GET", key, parse_first_read)
+    schedule = transport.schedule(first_read)
+    deadline = monotonic() + transport.options.timeout + wait_ms / 1000
+    failure: CacheUnavailable | None = None
+    while True:
+        try:
+            reply = await Call(transport, first_read, schedule, deadline).run()
+        except CacheUnavailable as error:
+            raise failure or error from None
+        data, needs_lease = reply.value
+        if not needs_lease:
+            return data, 0
+
+        request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms)
+        attempt_deadline = min(deadline, monotonic() + request.wait + _FILL_READ_SILENCE_SECONDS)
+        try:
+            return (await Call(transport, request, schedule, attempt_deadline).run(only=reply.endpoint)).value
+        except CacheUnavailable as error:
+            if data is not None:  # The value is still valid, and a later caller will refresh it.
+                return data, 0
+            failure = error
+
+
+def _lease_request(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Request[Lookup]:
+    query = f"&fill={lease_ms}ms"
+    if refresh_ms:
+        query += f"&refresh={refresh_ms}ms"
+    if wait_ms:
+        query += f"&wait={wait_ms}ms"
+
+    # Half of the call's timeout leaves time for a second node.
+    request = api.key_request(transport, "GET", key, _parse_lookup)
+    request.target = api.target(request.target.partition("?")[0], transport.options.timeout / 2, query)
+    request.wait = wait_ms / 1000
+    return request
+
+
+def _parse_lookup(response: Response) -> Lookup:
+    token = int(response.headers.get("X-Quorate-Fill", 0))
+    if response.status != 404:
+        encoding.read_entry(response.json())
+        return response.body, token
+    if token or "detail=absent" in response.headers.get("Cache-Status", ""):
+        return None, token
+    return None, None
+
+
+async def fill(transport: Transport, loaded: Fill, settings: Settings) -> bool:
+    if loaded.data is None and not settings.absent_ttl_ms:
+        await release(transport, loaded.key, loaded.token)
+        return False
+
+    body: dict[str, Any] = {"absent": True, "ttl_ms": settings.absent_ttl_ms}
+    if loaded.data is not None:
+        body = json.loads(loaded.data) | ({"ttl_ms": settings.ttl_ms} if settings.ttl_ms else {})
+    if loaded.tags:
+        body["tags"] = loaded.tags
+    return await _send_with_token(transport, "PUT", loaded.key, loaded.token, body)
+
+
+async def renew(transport: Transport, key: Key, token: int, lease_ms: int) -> bool:
+    return await _send_with_token(transport, "PATCH", key, token, {"op": "touch", "ttl_ms": lease_ms})
+
+
+async def release(transport: Transport, key: Key, token: int) -> bool:
+    return await _send_with_token(transport, "DELETE", key, token, None)
+
+
+async def _send_with_token(transport: Transport, method: str, key: Key, token: int, body: object) -> bool:
+    """Returns whether the token was valid. Hedging needs no idempotency key here, because a fill succeeds only once."""
+    request = api.key_request(transport, method, key, lambda response: None)
+    request.headers["X-Quorate-Fill"] = str(token)
+    request.body = None if body is None else encoding.to_json(body)
+    try:
+        await transport.send(request)
+    except VersionMismatch:
+        return False
+    return True
+
+
+def _lock_request(
+    transport: Transport, method: str, name: str, query: str, parse: Callable[[Response], T]
+) -> Request[T]:
+    path = f"/v1/locks/{transport.options.namespace_segment}/{quote(name, safe='')}"
+    return Request(Kind.WRITE, method, api.hedged_target(transport, path, query), parse, key=f"lock:{name}".encode())
+
+
+async def put_lock(transport: Transport, name: str, body: dict[str, Any], wait_ms: int) -> int | None:
+    """Acquires or renews a lock, and returns its fencing token. Returns None if it has another owner, or was lost."""
+    query = f"&wait={wait_ms}ms" if wait_ms else ""
+    request = _lock_request(transport, "PUT", name, query, lambda response: int(response.json()["fence"]))
+    request.body = encoding.to_json(body)
+    request.wait = wait_ms / 1000
+    try:
+        return (await transport.send_idempotent(request)).value
+    except Refused as refusal:
+        if refusal.type in ("locked", "stale-fence"):
+            return None
+        raise
+
+
+async def release_lock(transport: Transport, name: str, owner: str) -> bool:
+    request = _lock_request(transport, "DELETE", name, f"&owner={owner}", lambda response: response.json()["released"])
+    return bool((await transport.send_idempotent(request)).value)
+
+
+async def set_fenced(transport: Transport, fence: api.Fence, key: Key, data: bytes, ttl_ms: int | None) -> bool:
+    request = api.key_request(transport, "PUT", key, lambda response: response.json()["version"])
+    request.headers |= fence.headers()
+    expiry: dict[str, Any] = {"keep_ttl": True} if ttl_ms is None else {"ttl_ms": ttl_ms}
+    request.body = encoding.to_json(json.loads(data) | expiry)
+
+    try:
+        await transport.send_idempotent(request)
+    except StaleFence as refusal:
+        if refusal.outcome != "not_applied":
+            raise
+        return False
+    return True

@@ -1,0 +1,67 @@
+"""Requests, and the ways in which an attempt can end."""
+
+import enum
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Generic, TypeVar
+
+from .event_stream import EventStream
+
+T = TypeVar("T")
+
+
+class Kind(enum.Enum):
+    READ = enum.auto()
+    WRITE = enum.auto()
+    PROBE = enum.auto()  # It has no token, and any response with the cluster time is a success.
+    STREAM = enum.auto()  # It is a read that is complete when the first event has arrived.
+
+
+@dataclass(slots=True)
+class Response:
+    status: int
+    headers: Mapping[str, str]  # Names are case-insensitive.
+    body: bytes
+    sent_at: float
+    seconds: float
+    stream: EventStream | None = None
+
+    def json(self) -> Any:
+        return json.loads(self.body)
+
+    @property
+    def cluster_time_ms(self) -> int | None:
+        text = self.headers.get("X-Quorate-Cluster-Time-Ms", "")
+        return int(text) if text.isdecimal() else None
+
+
+class Fault(enum.Enum):
+    UNCONNECTED = enum.auto()
+    CERTIFICATE = enum.auto()
+    LOST = enum.auto()  # The request may have been sent, but the response is missing or malformed.
+
+
+@dataclass(slots=True)
+class NoResponse:
+    fault: Fault
+    reason: str
+
+
+@dataclass(slots=True)
+class Request(Generic[T]):
+    """All attempts of a call send this request."""
+
+    kind: Kind
+    method: str
+    target: str  # The path and the query, percent-encoded.
+    parse: Callable[[Response], T]  # It gets a success. An error in MALFORMED makes that a lost response.
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes | None = None
+    key: bytes | None = None  # With discovery, the slot of this key decides the order of the endpoints.
+    wait: float = 0  # The seconds for which the request may wait at the node on purpose.
+    accepts_miss: bool = False  # Whether `parse` also gets the 404 of a missing key.
+
+
+# The errors that come from reading a body which is not JSON, or which has another structure.
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)

@@ -1,0 +1,87 @@
+"""The options of an HTTP client, and their validation."""
+
+import os
+import re
+import ssl
+from collections.abc import Iterable
+from urllib.parse import quote
+
+from .._options import Duration, LoadOptions, milliseconds
+from .endpoints import parse_endpoint
+
+DEFAULT_ENDPOINT = "127.0.0.1:7070"
+_TOKEN = re.compile(r"[!-~]+")
+
+
+class ClientOptions(LoadOptions, total=False):
+    """The keyword arguments of a Client. It also takes the options of a load, as the defaults of `get_or_load`."""
+
+    namespace: str
+    """The namespace of all keys: `default` by default."""
+    token: str | None
+    """The credential for a cluster with authentication."""
+    ca_file: str | os.PathLike[str] | None
+    """A PEM file with the CAs for `https` endpoints, which replace those of the system."""
+    cert_file: str | os.PathLike[str] | None
+    """A PEM file with a client certificate."""
+    key_file: str | os.PathLike[str] | None
+    """A PEM file with the key of the client certificate, unless `cert_file` contains it."""
+    timeout: Duration
+    """The time for a call, with all its attempts: 5 seconds by default."""
+    hedge_delay: Duration
+    """The silence after which a call also tries another endpoint: 0.3 seconds by default."""
+    discovery: bool
+    """Whether to learn the other nodes, and to route by key. It is off by default."""
+
+
+class HttpOptions:
+    """The validated options. Times are in seconds."""
+
+    def __init__(self, endpoints: str | Iterable[str], options: ClientOptions) -> None:
+        known = ClientOptions.__annotations__
+        if unknown := options.keys() - known:
+            raise TypeError(f"unknown option {unknown.pop()!r}: expected one of {', '.join(known)}")
+
+        self.urls = list(dict.fromkeys(map(parse_endpoint, [endpoints] if isinstance(endpoints, str) else endpoints)))
+        if not self.urls:
+            raise ValueError("invalid endpoints: expected at least one")
+
+        self.namespace = options.get("namespace", "default")
+        if not isinstance(self.namespace, str) or not self.namespace:
+            raise ValueError(f"invalid namespace {self.namespace!r}: expected a name")
+        self.namespace_segment = quote(self.namespace, safe="")
+
+        self.token = options.get("token")
+        if self.token is not None and not (isinstance(self.token, str) and _TOKEN.fullmatch(self.token)):
+            raise ValueError("invalid token: expected a str of printable ASCII without spaces or a line break")
+
+        self.timeout = milliseconds("timeout", options.get("timeout", 5)) / 1000
+        self.hedge_delay = milliseconds("hedge_delay", options.get("hedge_delay", 0.3)) / 1000
+        self.discovery = options.get("discovery", False)
+        if not isinstance(self.discovery, bool):  # The string "false" would count as true.
+            raise TypeError(f"invalid discovery {self.discovery!r}: expected True or False")
+        self.tls = _tls_context(options)
+
+    def describe(self) -> str:
+        """Returns the arguments of the client's repr, which must not contain the token."""
+        return f"{self.urls!r}, namespace={self.namespace!r}"
+
+
+def _tls_context(options: ClientOptions) -> ssl.SSLContext | None:
+    ca_file, cert_file, key_file = options.get("ca_file"), options.get("cert_file"), options.get("key_file")
+    if key_file is not None and cert_file is None:
+        raise ValueError("invalid key_file: it needs cert_file")
+    if ca_file is None and cert_file is None:
+        return None
+
+    try:
+        context = ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        raise ValueError(f"invalid ca_file {ca_file!r}: {error}") from error
+
+    if cert_file is not None:
+        try:
+            context.load_cert_chain(cert_file, key_file)
+        except OSError as error:
+            raise ValueError(f"invalid cert_file {cert_file!r} or key_file {key_file!r}: {error}") from error
+    return context

@@ -1,0 +1,52 @@
+"""Decides where and when a call sends its next attempt."""
+
+import math
+import random
+from collections.abc import Sequence
+
+from .._errors import Refused
+from .endpoints import Endpoint
+
+_BACKOFF_SECONDS_MIN = 0.02
+_BACKOFF_SECONDS_MAX = 0.4
+
+
+class Schedule:
+    def __init__(self, endpoints: Sequence[Endpoint]) -> None:
+        self._endpoints = endpoints  # They are in the order of preference.
+        self._attempts: dict[Endpoint, int] = {}
+        self._excluded_until: dict[Endpoint, float] = {}
+        self._backoff = _BACKOFF_SECONDS_MIN
+        self._backoff_until = 0.0
+
+    def choose(self, now: float, in_flight: Sequence[Endpoint]) -> Endpoint | float:
+        """Returns the endpoint for an attempt, or else the time at which to choose again."""
+        usable = [endpoint for endpoint in self._endpoints if endpoint.is_usable]
+        allowed = [endpoint for endpoint in usable if self._excluded_until.get(endpoint, 0) <= now]
+        if not allowed:
+            return min((self._excluded_until[endpoint] for endpoint in usable), default=math.inf)
+
+        def rank(endpoint: Endpoint) -> tuple[int, bool, int]:
+            return in_flight.count(endpoint), endpoint.avoided_until > now, self._attempts.get(endpoint, 0)
+
+        best = min(allowed, key=rank)
+        if best in self._attempts and now < self._backoff_until:
+            return self._backoff_until
+        return best
+
+    def record_attempt(self, endpoint: Endpoint) -> None:
+        if endpoint in self._attempts and self._backoff_until:
+            self._backoff = min(2 * self._backoff, _BACKOFF_SECONDS_MAX)
+        self._backoff_until = 0
+        self._attempts[endpoint] = self._attempts.get(endpoint, 0) + 1
+
+    def record_failure(self, now: float, endpoint: Endpoint, refusal: Refused | None) -> None:
+        self._backoff_until = now + self._backoff * random.uniform(0.5, 1)
+
+        # A 503 describes one node. Other refusals, such as a rate limit, would be the same at every node.
+        if refusal is not None and refusal.retry_after is not None:
+            for delayed in [endpoint] if refusal.status == 503 else self._endpoints:
+                self.exclude(delayed, now + refusal.retry_after)
+
+    def exclude(self, endpoint: Endpoint, until: float) -> None:
+        self._excluded_until[endpoint] = max(until, self._excluded_until.get(endpoint, 0))

@@ -1,0 +1,172 @@
+"""The backend for a redis-py client. No other module imports redis-py, which is an optional dependency."""
+
+import inspect
+import random
+import re
+from collections.abc import Callable, Mapping, Sequence
+from time import monotonic
+from typing import Any, TypeAlias
+
+from redis import exceptions
+
+from ._backend import Backend, Fill, Lookup
+from ._errors import CacheUnavailable
+from ._options import Key, Settings
+from ._runtime import Runtime, ThreadRuntime
+
+Command: TypeAlias = Sequence[object]
+
+_POOL_PAUSE_SECONDS = (0.002, 0.1)  # The first and the longest pause before a full pool is tried again.
+# The token is compared as text, because Lua's numbers are floats.
+_FENCED_SET = """local lock = redis.call('GET', KEYS[1])
+if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return false end
+return redis.call('SET', KEYS[2], unpack(ARGV, 2))"""
+
+# Classes are matched by name, because older versions of redis-py lack some. Others keep the code in the message.
+_DENIED = {"AuthenticationError", "AuthorizationError", "ExternalAuthProviderError"}
+_TRANSIENT = {"ConnectionError", "OSError", "TimeoutError", "ClusterError", "SlotNotCoveredError", "TryAgainError"}
+_TRANSIENT_CODES = {"LOADING", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "UNKNOWN", "BUSY", "THROTTLED", "OOM"}
+_NO_NODES = re.compile("cannot be connected|slots are not covered")
+
+
+class RedisUnavailable(CacheUnavailable, exceptions.ConnectionError):
+    """An application that already handles the connection errors of redis-py handles this one too."""
+
+
+class RedisBackend(Backend):
+    def __init__(self, client: Any, runtime: Runtime, timeout: float) -> None:
+        if inspect.iscoroutinefunction(client.execute_command) == isinstance(runtime, ThreadRuntime):
+            raise TypeError("wrong client: use quorate.Cache with redis, and quorate.asyncio.Cache with redis.asyncio")
+        self._client = client
+
+        # A blocking command must return before the client takes the silence for a failure.
+        socket_timeout: float | None = client.get_connection_kwargs().get("socket_timeout")
+        super().__init__(runtime, timeout, block_seconds=min(1, timeout / 2, (socket_timeout or 2) / 2))
+
+    async def ping(self) -> None:
+        await self._send("PING")
+
+    async def read(self, keys: Sequence[Key], settings: Settings) -> list[Lookup | Exception]:
+        refresh = (b"REFRESH", settings.refresh_ms) if settings.refresh_ms else ()
+        return await self._batch([("CACHE.GET", key, b"FILL", settings.lease_ms, *refresh) for key in keys])
+
+    async def wait_for_fill(self, key: Key, settings: Settings, wait_ms: int) -> Any:
+        return await self._send("CACHE.GET", key, "FILL", settings.lease_ms, "WAIT", wait_ms)
+
+    async def discard(self, values: Mapping[Key, bytes]) -> None:
+        await self._batch([("DELEX", key, "IFEQ", data) for key, data in values.items()])
+
+    async def fill(self, fills: Sequence[Fill], settings: Settings) -> list[bool | Exception]:
+        replies = await self._batch([_fill_command(fill, settings) for fill in fills])
+        return [reply if isinstance(reply, Exception) else reply == b"OK" for reply in replies]
+
+    async def renew_leases(self, leases: Mapping[Key, int], lease_ms: int) -> list[bool | Exception]:
+        replies = await self._batch([("CACHE.RENEW", key, token, lease_ms) for key, token in leases.items()])
+        return [_as_flag(reply) for reply in replies]
+
+    async def release_leases(self, leases: Mapping[Key, int]) -> None:
+        await self._batch([("CACHE.RELEASE", key, token) for key, token in leases.items()])
+
+    async def invalidate(self, tags: list[str]) -> Exception | None:
+        reply = await self._send("CACHE.INVALIDATE", "TAG", *tags)
+        return reply if isinstance(reply, Exception) else None
+
+    async def delete(self, keys: Sequence[Key]) -> None:
+        """Deletes the keys one by one, because each may be on another node. It raises the first error."""
+        for reply in await self._batch([("DEL", key) for key in keys]):
+            if isinstance(reply, Exception):
+                raise reply
+
+    async def acquire_lock(self, name: str, owner: str, ttl_ms: int, wait_ms: int) -> Any:
+        return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
+
+    async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> Any:
+        return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms)
+
+    async def release_lock(self, name: str, owner: str) -> bool | Exception:
+        return _as_flag(await self._send("LOCK.RELEASE", name, owner))
+
+    async def set_fenced(self, name: str, fence: int, key: Key, data: bytes, ttl_ms: int | None) -> bool | Exception:
+        expiry = ("KEEPTTL",) if ttl_ms is None else ("PX", ttl_ms)
+        return _as_flag(await self._send("EVAL", _FENCED_SET, 2, f"lock:{name}", key, fence, data, *expiry))
+
+    async def _send(self, *command: object) -> Any:
+        """Returns the reply or the exception. Strings are bytes, even if the client has `decode_responses`."""
+        try:
+            reply = await self._call(lambda: self._client.execute_command(*command, **_raw(command)))
+        except Exception as error:
+            reply = _classify(error)
+        self.breaker.record(not isinstance(reply, CacheUnavailable))
+        return reply
+
+    async def _batch(self, commands: Sequence[Command]) -> list[Any]:
+        if len(commands) <= 1:
+            return [await self._send(*command) for command in commands]
+
+        def execute() -> Any:
+            pipeline = self._client.pipeline(transaction=False)
+            for command in commands:
+                pipeline.execute_command(*command, **_raw(command))
+            return pipeline.execute(raise_on_error=False)
+
+        try:
+            replies = await self._call(execute)
+        except Exception as error:
+            replies = [error] * len(commands)
+        results = [_classify(reply) if isinstance(reply, Exception) else reply for reply in replies]
+        self.breaker.record(not all(isinstance(result, CacheUnavailable) for result in results))
+        return results
+
+    async def _call(self, start: Callable[[], Any]) -> Any:
+        """Waits for a free connection. The default pool of redis-py raises instead, although the cache is available."""
+        deadline = monotonic() + self.timeout
+        pause, pause_max = _POOL_PAUSE_SECONDS
+        while True:
+            try:
+                return await self.runtime.complete(start(), self.timeout)
+            except Exception as error:
+                if not _is_pool_full(error) or monotonic() >= deadline:
+                    raise
+            await self.runtime.wait(self.runtime.event(), random.uniform(pause / 2, pause))
+            pause = min(2 * pause, pause_max)
+
+
+def _fill_command(fill: Fill, settings: Settings) -> Command:
+    lease = ("FILL", fill.token, *(("TAGS", len(fill.tags), *fill.tags) if fill.tags else ()))
+    if fill.data is not None:
+        return ("CACHE.SET", fill.key, fill.data, *(("PX", settings.ttl_ms) if settings.ttl_ms else ()), *lease)
+    if settings.absent_ttl_ms:
+        return ("CACHE.ABSENT", fill.key, "PX", settings.absent_ttl_ms, *lease)
+    return ("CACHE.RELEASE", fill.key, fill.token)
+
+
+def _raw(command: Command) -> dict[str, bool]:
+    return {} if command[0] == "DEL" else {"NEVER_DECODE": True}  # redis-py 4.3 rejects this option for DEL.
+
+
+def _as_flag(reply: object) -> bool | Exception:
+    return reply if isinstance(reply, Exception) else bool(reply)
+
+
+def _is_unavailable(error: BaseException) -> bool:
+    classes = {base.__name__ for base in type(error).__mro__}
+    if classes & _TRANSIENT or "OutOfMemoryError" in classes:
+        return not classes & _DENIED  # redis-py derives its authentication errors from ConnectionError.
+    if isinstance(error, exceptions.RedisClusterException):
+        # A cluster client reports usage errors and a failed discovery of the nodes with the same class.
+        return _is_unavailable(error.__cause__) if error.__cause__ else bool(_NO_NODES.search(str(error)))
+    return isinstance(error, exceptions.ResponseError) and str(error).partition(" ")[0] in _TRANSIENT_CODES
+
+
+def _classify(error: Exception) -> Exception:
+    """Wraps a client's error in CacheUnavailable if it is transient, and otherwise returns it unchanged."""
+    if not _is_unavailable(error):
+        return error
+    unavailable = RedisUnavailable(f"the cache is unavailable: {str(error) or type(error).__name__}")
+    unavailable.__cause__ = error
+    return unavailable
+
+
+def _is_pool_full(error: Exception) -> bool:
+    """Older versions of redis-py have no class for this error. The command has not been sent."""
+    return type(error).__name__ == "MaxConnectionsError" or str(error) == "Too many connections"

@@ -1,0 +1,245 @@
+"""The HTTP client for threads."""
+
+import contextlib
+from collections.abc import Iterable, Iterator
+from typing import Any, Self, Unpack, cast
+
+from ._errors import Closed
+from ._http import api
+from ._http.backend import HttpBackend, Work, load_options
+from ._http.bridge import Bridge
+from ._http.encoding import Put
+from ._http.options import DEFAULT_ENDPOINT, ClientOptions, HttpOptions
+from ._http.transport import Transport
+from ._http.watch import Feed
+from ._options import Duration, Key, Tags
+from ._runtime import ThreadRuntime
+from ._sync_cache import BaseCache, Lock
+from ._types import (
+    Compare,
+    Delete,
+    Entry,
+    Event,
+    Increment,
+    Operation,
+    Result,
+    Touch,
+    TransactionResult,
+    Voters,
+    Written,
+)
+
+
+class Watch:
+    """An iterator of changes that is open during a `with` block. After a failure, it resumes without a gap.
+
+    It waits for as long as the cluster is unavailable, and raises a refusal that is not transient.
+    """
+
+    def __init__(self, bridge: Bridge, prefix: Key, after: str | None) -> None:
+        self._bridge = bridge
+        self._prefix = prefix
+        self._after = after
+        self._feed: Feed | None = None
+
+    def __enter__(self) -> Self:
+        self._bridge.run(self._open)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        if (event := self._bridge.run(self._next)) is None:
+            raise StopIteration
+        return event
+
+    def close(self) -> None:
+        """Ends the iteration, also in another thread that is waiting for an event."""
+        with contextlib.suppress(Closed):
+            self._bridge.run(self._close)
+
+    async def _open(self, transport: Transport) -> None:
+        if self._feed is not None:
+            raise RuntimeError("this watch has been used: call watch() for each `with` block")
+        self._feed = Feed(transport, self._prefix, self._after)
+        await self._feed.open()
+
+    async def _next(self, transport: Transport) -> Event | None:
+        # A forked process has a new Transport, and must not read its parent's stream.
+        if self._feed is None or self._feed.transport is not transport:
+            raise RuntimeError("this watch is not open in this process: use `with client.watch(...) as changes`")
+        return await self._feed.next()
+
+    async def _close(self, transport: Transport) -> None:
+        if self._feed is not None and self._feed.transport is transport:
+            await self._feed.close()
+
+
+class Client(BaseCache):
+    """An HTTP client that hides the failure of any one node. Share one object between all threads.
+
+    `endpoints` are nodes or load balancers in the order of preference: `HOST`, `HOST:PORT` or a URL. `ClientOptions`
+    describes the other arguments. A key is a str or bytes, and a time is a number of seconds or a `timedelta`.
+
+    A call is retried until its timeout, and a write is executed at most once. A failed call raises Refused or
+    CacheUnavailable, and the `outcome` of a write's error shows whether it may have been applied. The outcome of an
+    interrupted write is unknown. A write with `lock` is fenced: it raises StaleFence if that lock has been lost.
+
+    The client runs its requests on one background thread. It can be used after `fork`, with new connections.
+    """
+
+    def __init__(self, endpoints: str | Iterable[str] = DEFAULT_ENDPOINT, **options: Unpack[ClientOptions]) -> None:
+        self._options = HttpOptions(endpoints, options)
+        self._bridge = bridge = Bridge(self._options)
+
+        async def execute(work: Work[Any]) -> Any:
+            return bridge.run(work)
+
+        super().__init__(HttpBackend(ThreadRuntime(), self._options.timeout, execute), load_options(options))
+
+    def __repr__(self) -> str:
+        return f"quorate.Client({self._options.describe()})"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the connections and ends the background thread. Calls in flight and later calls raise Closed."""
+        self._bridge.close()
+
+    def get(self, key: Key) -> Entry | None:
+        """Returns the entry of a key, or None if it is missing. It sees every write that was acknowledged before."""
+        return self._bridge.run(api.get, key)
+
+    def set(
+        self,
+        key: Key,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        tags: Tags = (),
+        if_version: int | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        lock: Lock | None = None,
+    ) -> Written:
+        """Stores a str, bytes or any other JSON value, and replaces the tags of the key.
+
+        Without `ttl`, the key gets the namespace's default TTL, or with `keep_ttl` keeps its own. `math.inf` means no
+        expiry. At most one condition can be given, and VersionMismatch is raised if it is false.
+        """
+        operation = Put(
+            key,
+            value,
+            ttl=ttl,
+            keep_ttl=keep_ttl,
+            tags=tags,
+            if_version=if_version,
+            if_absent=if_absent,
+            if_present=if_present,
+        )
+        return cast(Written, self._bridge.run(api.write, operation, api.Fence.of(lock)))
+
+    def delete(self, key: Key, *, if_version: int | None = None, lock: Lock | None = None) -> bool:
+        """Deletes a key, and returns whether it existed. Raises VersionMismatch if `if_version` is not its version."""
+        return cast(bool, self._bridge.run(api.write, Delete(key, if_version=if_version), api.Fence.of(lock)))
+
+    def compare_and_swap(
+        self,
+        key: Key,
+        version: int,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        keep_ttl: bool = False,
+        tags: Tags = (),
+        lock: Lock | None = None,
+    ) -> Written | None:
+        """Like `set` with `if_version`, but returns None if the key has another version or is missing."""
+        operation = Put(key, value, ttl=ttl, keep_ttl=keep_ttl, tags=tags, if_version=version)
+        return self._bridge.run(api.compare_and_swap, operation, api.Fence.of(lock))
+
+    def increment(self, key: Key, by: int = 1, *, ttl: Duration | None = None, lock: Lock | None = None) -> int:
+        """Adds to a signed 64-bit counter, and returns its new value. Raises NotANumber if the value is no integer.
+
+        A missing key starts at 0 and gets `ttl`. An existing key keeps its TTL.
+        """
+        return cast(int, self._bridge.run(api.write, Increment(key, by, ttl=ttl), api.Fence.of(lock)))
+
+    def touch(self, key: Key, ttl: Duration, *, lock: Lock | None = None) -> bool:
+        """Gives a key a new TTL, or none with `math.inf`. Returns whether the key existed."""
+        return self._bridge.run(api.touch, Touch(key, ttl), api.Fence.of(lock))
+
+    def batch(self, operations: Iterable[Operation]) -> list[Result]:
+        """Executes independent operations in one request, and returns their results in order.
+
+        The result of a failed operation is its exception, which has its own `outcome` and is not raised. The call
+        itself raises only if it has no results at all.
+        """
+        return self._bridge.run(api.batch, list(operations))
+
+    def transaction(
+        self,
+        *,
+        compare: Iterable[Compare] = (),
+        then: Iterable[Operation] = (),
+        otherwise: Iterable[Operation] = (),
+        lock: Lock | None = None,
+    ) -> TransactionResult:
+        """Atomically executes `then` if every comparison is true, and else `otherwise`. The keys may be in any groups.
+
+        An operation whose own condition is false fails alone, and its result is the exception, as in a batch.
+        """
+        return self._bridge.run(api.transaction, list(compare), list(then), list(otherwise), api.Fence.of(lock))
+
+    def scan(self, prefix: Key = "", *, page_size: int = 100) -> Iterator[Entry]:
+        """Yields the entries whose keys begin with a prefix, in no particular order.
+
+        It reads `page_size` keys at a time, at most 1,000. The pages are no snapshot of one moment.
+        """
+        cursor = None
+        while True:
+            entries, cursor = self._bridge.run(api.scan_page, prefix, page_size, cursor)
+            yield from entries
+            if cursor is None:
+                return
+
+    def watch(self, prefix: Key = "", *, after: str | None = None) -> Watch:
+        """Returns a context manager that reports the changes of the keys with a prefix.
+
+        It reports every change from the start of the block, or else those after the event whose cursor is `after`.
+        """
+        return Watch(self._bridge, prefix, after)
+
+    def invalidate_prefix(self, prefix: Key) -> None:
+        """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
+
+        Like `invalidate`, it is never hedged. If it fails with the outcome `unknown`, call it again.
+        """
+        self._bridge.run(api.invalidate_prefix, prefix)
+
+    def voters(self, group: int) -> Voters:
+        """Returns the leader and the members of a Raft group."""
+        return self._bridge.run(api.voters, group)
+
+    def add_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
+        """Makes a node a voter of a group, and waits until the change is complete.
+
+        If it fails with the outcome `unknown`, list the voters, and call it again.
+        """
+        self._bridge.run(api.add_voter, group, node, timeout)
+
+    def remove_voter(self, group: int, node: int, *, timeout: Duration = 60) -> None:
+        """Removes a voter from a group, and waits until the change is complete.
+
+        If it fails with the outcome `unknown`, list the voters, and call it again.
+        """
+        self._bridge.run(api.remove_voter, group, node, timeout)

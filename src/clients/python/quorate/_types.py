@@ -1,0 +1,133 @@
+"""The operations and the results of the HTTP clients. Times are seconds or a `timedelta`, unless a name ends in `_ms`."""
+
+from dataclasses import KW_ONLY, dataclass
+from typing import Any, Literal, TypeAlias
+
+from ._errors import Refused
+from ._options import Duration, Key, Tags
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A key with its value."""
+
+    key: Key
+    """A str if the key is UTF-8, and bytes otherwise."""
+    value: Any
+    """A str, bytes, or any other JSON value. A string that a Redis client has written is bytes."""
+    version: int
+    """It increases with every change of the key, even across deletions."""
+    expires_in_ms: int | None
+    """The remaining TTL, or None if the key never expires."""
+    tags: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Written:
+    """The result of storing a value."""
+
+    version: int
+    created: bool
+    """Whether the key was missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Get:
+    """`Client.get` in a batch or a transaction. Its result is an Entry or None."""
+
+    key: Key
+
+
+@dataclass(frozen=True, slots=True)
+class Set:
+    """`Client.set` in a batch or a transaction. Its result is a Written."""
+
+    key: Key
+    value: Any
+    _: KW_ONLY
+    ttl: Duration | None = None
+    tags: Tags = ()
+    if_version: int | None = None
+    if_absent: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """`Client.delete` in a batch or a transaction. Its result is whether the key existed."""
+
+    key: Key
+    _: KW_ONLY
+    if_version: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Increment:
+    """`Client.increment` in a batch or a transaction. Its result is the new value."""
+
+    key: Key
+    by: int = 1
+    _: KW_ONLY
+    ttl: Duration | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Touch:
+    """`Client.touch` in a batch or a transaction. Its result is whether the key existed."""
+
+    key: Key
+    ttl: Duration
+
+
+Operation: TypeAlias = Get | Set | Delete | Increment | Touch
+Result: TypeAlias = Entry | Written | bool | int | None | Refused
+"""The result of an operation, or the exception with which it has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Compare:
+    """A condition of a transaction: either that the key has this `version`, or whether it is `present`."""
+
+    key: Key
+    _: KW_ONLY
+    version: int | None = None
+    present: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TransactionResult:
+    """The result of a transaction."""
+
+    succeeded: bool
+    """Whether all comparisons were true, so that `then` was executed."""
+    results: list[Result]
+    """One result for each operation of the branch that was executed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A change that a watch reports."""
+
+    type: Literal["put", "delete", "expire", "evict", "invalidate", "reset"]
+    """After `invalidate`, many keys may be gone. After `reset`, changes were missed. Read the keys again after both."""
+    cursor: str
+    """A new watch continues after this event if it gets the cursor as `after`."""
+    key: Key | None = None
+    """The key, except in `invalidate` and `reset`."""
+    version: int | None = None
+    entry: Entry | None = None
+    """The new entry of a `put`. It is missing if the value is large, or if a later event for the key follows."""
+    large: bool = False
+    """Whether the entry is missing because of its size. Read the key to get it."""
+    prefix: str | None = None
+    """The prefix of an `invalidate`, if it had one."""
+    tag: str | None = None
+    """The tag of an `invalidate`, if it had one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Voters:
+    """The members of a Raft group, as node ids."""
+
+    leader: int | None
+    voters: list[int]
+    learners: list[int]

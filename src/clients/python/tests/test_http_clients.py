@@ -1,0 +1,143 @@
+"""Threads, forks and cancellation in the HTTP clients. QUORATE_URL is the HTTP endpoint of a running node."""
+
+import asyncio
+import gc
+import multiprocessing
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import unittest
+import uuid
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+
+import quorate
+import quorate.asyncio
+
+URL = os.environ["QUORATE_URL"]
+DEADLINE_SECONDS = 10
+# A call with these options neither hedges nor ends during a test.
+PATIENT = {"timeout": 600, "hedge_delay": 600}
+
+
+class SyncTests(unittest.TestCase):
+    def setUp(self):
+        self.client = self.enterContext(quorate.Client(URL, timeout=DEADLINE_SECONDS))
+        self.key = uuid.uuid4().hex
+
+    def silent_server(self):
+        server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        server.settimeout(DEADLINE_SECONDS)
+        return server, f"127.0.0.1:{server.getsockname()[1]}"
+
+    def accept_request(self, server):
+        connection = self.enterContext(server.accept()[0])
+        connection.settimeout(DEADLINE_SECONDS)
+        self.assertTrue(connection.recv(65536))
+        return connection
+
+    def test_package_works_without_redis_py(self):
+        program = f"import sys; sys.modules['redis'] = None; import quorate.asyncio; quorate.Client({URL!r}).get('a')"
+        result = subprocess.run([sys.executable, "-c", program], capture_output=True)
+        self.assertEqual((result.returncode, result.stderr), (0, b""))
+
+    def test_loader_runs_in_the_calling_thread_and_may_use_the_client(self):
+        def load():
+            return [threading.get_ident(), self.client.increment(f"{self.key}:loads")]
+
+        self.assertEqual(self.client.get_or_load(self.key, load), [threading.get_ident(), 1])
+
+    def test_forked_process_and_its_parent_both_use_the_client(self):
+        def child():
+            gc.collect()
+            assert self.client.increment(self.key) == 2
+            self.client.close()
+
+        self.client.increment(self.key)
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            process = multiprocessing.get_context("fork").Process(target=child, daemon=True)
+            process.start()
+        process.join(DEADLINE_SECONDS)
+        self.assertEqual((process.exitcode, self.client.increment(self.key)), (0, 3))
+
+    def test_garbage_collection_ends_the_thread(self):
+        before = set(threading.enumerate())
+        client = quorate.Client(URL)
+        client.get(self.key)
+        [thread] = set(threading.enumerate()) - before
+
+        del client
+        gc.collect()
+        thread.join(DEADLINE_SECONDS)
+        self.assertFalse(thread.is_alive())
+
+    def test_close_ends_a_call_in_another_thread(self):
+        server, endpoint = self.silent_server()
+        with ThreadPoolExecutor() as pool, quorate.Client(endpoint, **PATIENT) as client:
+            call = pool.submit(client.get, self.key)
+            self.accept_request(server)
+        self.assertIsInstance(call.exception(), quorate.Closed)
+        self.assertRaises(quorate.Closed, client.get, self.key)
+
+    def test_keyboard_interrupt_closes_the_connection_of_its_call(self):
+        def interrupt():
+            connection = self.accept_request(server)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+            return connection.recv(1)
+
+        # SIGINT itself is ignored in a background job.
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, signal.default_int_handler))
+        server, endpoint = self.silent_server()
+        with ThreadPoolExecutor() as pool, quorate.Client(endpoint, **PATIENT) as client:
+            rest = pool.submit(interrupt)
+            self.assertRaises(KeyboardInterrupt, client.get, self.key)
+            self.assertEqual(rest.result(), b"")
+
+    def test_write_with_a_lost_lock_is_refused(self):
+        with self.client.lock(f"{self.key}/é") as lock:
+            self.assertEqual(self.client.increment(self.key, lock=lock), 1)
+        self.assertRaises(quorate.StaleFence, self.client.increment, self.key, lock=lock)
+
+
+class AsyncTests(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self):
+        self.client = await self.enterAsyncContext(quorate.asyncio.Client(URL, timeout=DEADLINE_SECONDS))
+        self.key = uuid.uuid4().hex
+
+    async def test_lost_write_is_unknown_although_its_repetition_cannot_connect(self):
+        """The HTTP library would repeat a request on a reused connection, and report only the second failure."""
+
+        async def serve(reader, writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nX-Quorate-Cluster-Time-Ms: 1\r\nContent-Length: 0\r\n\r\n")
+            await reader.readuntil(b"\r\n\r\n")
+            server.close()
+            writer.close()
+
+        server = await asyncio.start_server(serve, "127.0.0.1")
+        async with quorate.asyncio.Client(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=2) as client:
+            with self.assertRaises(quorate.Timeout) as raised:
+                await client.delete(self.key)
+        self.assertEqual(raised.exception.outcome, "unknown")
+
+    async def test_watch_survives_a_cancelled_wait_and_continues_after_a_cursor(self):
+        async with asyncio.timeout(DEADLINE_SECONDS):
+            async with self.client.watch(self.key) as changes:
+                with self.assertRaises(TimeoutError):
+                    await asyncio.wait_for(anext(changes), 0.01)
+                await self.client.set(self.key, b"\xff")
+                put = await anext(changes)
+            self.assertEqual((put.type, put.entry.value), ("put", b"\xff"))
+
+            await self.client.delete(self.key)
+            async with self.client.watch(self.key, after=put.cursor) as changes:
+                self.assertEqual((await anext(changes)).type, "delete")
+
+    async def test_closing_a_watch_ends_its_iteration_in_another_task(self):
+        async with self.client.watch(self.key) as changes:
+            waiter = asyncio.ensure_future(anext(changes, "ended"))
+            await self.client.get(self.key)
+        self.assertEqual(await asyncio.wait_for(waiter, DEADLINE_SECONDS), "ended")
