@@ -5,7 +5,7 @@ from html import escape
 from statistics import median
 
 from . import scaling, tables
-from .failover import WRITES_PER_SECOND
+from .failover import HTTP_SUFFIX, WRITES_PER_SECOND
 from .systems import FSYNC, NO_PERSISTENCE
 from .workloads import CONNECTIONS
 
@@ -14,6 +14,8 @@ CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
 # Room for a throughput and its multiple.
 SCALING_VALUE_WIDTH = 92
+# The names of the faults are short, and that chart has the most columns.
+FAILOVER_LABEL_WIDTH = 195
 # The chart has its own background, because a page's theme need not match the browser's. The bars' colours are from the
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
@@ -29,18 +31,24 @@ text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 
 
 class Chart:
-    def __init__(self, title, systems, value_width=VALUE_WIDTH):
-        self.title, self.systems, self.value_width = title, systems, value_width
-        self.column_width = (WIDTH - 2 * MARGIN - LABEL_WIDTH) // len(systems)
+    def __init__(self, title, systems, value_width=VALUE_WIDTH, label_width=LABEL_WIDTH):
+        self.title, self.systems, self.value_width, self.label_width = title, systems, value_width, label_width
+        self.column_width = (WIDTH - 2 * MARGIN - label_width) // len(systems)
         self.elements, self.y = [], MARGIN + 12
         for column, system in enumerate(systems):
-            product, _, setting = system.partition(", ")
+            product, _, setting = system.removesuffix(HTTP_SUFFIX).partition(", ")
             self.text(self.left(column), product, "heading")
             self.text(self.left(column), setting, "note", below=16)
         self.y += 16
 
     def left(self, column):
-        return MARGIN + LABEL_WIDTH + column * self.column_width
+        return MARGIN + self.label_width + column * self.column_width
+
+    def captions(self, captions):
+        """Adds a line to the heading of each column."""
+        self.y += 16
+        for column, caption in enumerate(captions):
+            self.text(self.left(column), caption, "note")
 
     def text(self, x, content, style="", below=0):
         self.elements.append(f'<text x="{x:.0f}" y="{self.y + below}" class="{style}">{escape(content)}</text>')
@@ -171,7 +179,9 @@ def failover(record):
     """Returns the chart of failovers, or None if the record has none."""
     if not (systems := tables.PAUSES.systems(record)):
         return None
-    chart = Chart("Failover of Quorate, and of Valkey with Sentinel", systems)
+    systems.sort(key=lambda system: not system.endswith(HTTP_SUFFIX))
+    chart = Chart("Failover of Quorate, and of Valkey with Sentinel", systems, label_width=FAILOVER_LABEL_WIDTH)
+    chart.captions("HTTP client" if system.endswith(HTTP_SUFFIX) else "ioredis" for system in systems)
     for heading, table, label in (
         ("Longest pause after a fault of the primary (median)", tables.PAUSES, "{:.2f} s"),
         ("Writes that failed after a timeout of 1 s or with an error (median)", tables.ERRORS, "{:,.0f}"),
@@ -182,12 +192,18 @@ def failover(record):
         )
     return chart.svg(
         [
-            f"Lower is better. The same ioredis client in Sentinel mode sends {WRITES_PER_SECOND} writes per second to "
-            "each cluster.",
+            f"Lower is better. ioredis in Sentinel mode, or Quorate's Node.js client, sends {WRITES_PER_SECOND} writes "
+            "per second to the node that fails.",
             "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost.",
             source(record),
+            *(f"{later_columns(run, systems)}: {source(run)}" for run in record.later_runs()),
         ]
     )
+
+
+def later_columns(run, systems):
+    numbers = [str(number) for number, system in enumerate(systems, 1) if system in run.header["systems"]]
+    return f"Column{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
 
 
 def throughput_by_nodes(record, profile):

@@ -1,4 +1,4 @@
-"""Injects a fault into the primary of a new cluster while ioredis writes to it, and checks every acknowledged write."""
+"""Injects a fault into the primary of a new cluster while a client writes to it, and checks every acknowledged write."""
 
 import json
 import random
@@ -15,6 +15,9 @@ FAULTS = {
     "stop": "Stopped gracefully",
 }
 DEFAULT_FAULTS = ["kill", "pause", "partition"]
+# ioredis in Sentinel mode, and the HTTP client of Quorate's Node.js package.
+CLIENTS = ["ioredis", "http"]
+HTTP_SUFFIX = ", HTTP client"
 SIGNALS = {"kill": "SIGKILL", "pause": "SIGSTOP", "stop": "SIGTERM"}
 WRITES_PER_SECOND = 500
 # A Quorate node that has just started does not vote for one lease duration, which would prolong the failover.
@@ -23,13 +26,21 @@ AFTER_FAILOVER_S, AFTER_HEALING_S = 0.5, 1
 KEYS_PER_MGET = 1000
 
 
-def measure(machines, system, fault):
+def system_name(system, client_name):
+    """Returns the name under which the results of a system with this client are recorded."""
+    return system.name + (HTTP_SUFFIX if client_name == "http" else "")
+
+
+def measure(machines, system, fault, client_name):
     system.start()
     victim = system.agreed_primary()
+    start_client = start_http_client if client_name == "http" else start_ioredis
     client = start_client(machines, system, victim)
     wait_until("the first acknowledged write", lambda: acknowledging_hosts(client), [client])
     # The random part keeps the fault from always having the same phase in a Sentinel's one-second period.
     time.sleep(BEFORE_FAULT_S + random.random())
+    # A slow response makes the HTTP client leave its node for a while, and the fault would then miss the client.
+    wait_until("a write to the primary", lambda: acknowledging_hosts(client)[-1] == system.hosts[victim], [client])
 
     client.call("signal", "SIGUSR2")
     inject(machines, system, victim, fault)
@@ -44,12 +55,19 @@ def measure(machines, system, fault):
     return {**metrics, "acknowledged": len(acknowledged), "lost": count_lost(system, acknowledged)}
 
 
-def start_client(machines, system, victim):
+def start_ioredis(machines, system, victim):
     # ioredis believes the first Sentinel that replies. The one beside a partitioned Valkey primary still names that
     # primary, so listing it first would make Valkey lose writes for as long as the partition lasts.
     hosts = sorted(system.hosts, key=lambda host: host == system.hosts[victim])
-    arguments = (MASTER_NAME, WRITES_PER_SECOND, system.sentinel_port, *hosts)
+    arguments = (WRITES_PER_SECOND, MASTER_NAME, system.sentinel_port, *hosts)
     return machines.client.start("client", "node", "../ioredis-failover.js", *arguments)
+
+
+def start_http_client(machines, system, victim):
+    # The client prefers its first endpoint, so the fault hits the client's own node.
+    endpoints = system.endpoints("http")
+    endpoints.insert(0, endpoints.pop(victim))
+    return machines.client.start("client", "node", "../http-failover.js", WRITES_PER_SECOND, *endpoints)
 
 
 def acknowledging_hosts(client):

@@ -1,9 +1,8 @@
-// The client of the failover measurements: ioredis in Sentinel mode, which writes unique keys at a fixed rate.
-// It prints a server's address whenever acknowledgements start to come from another one. SIGUSR2 announces the fault.
-// After SIGTERM, it waits for the writes in flight, and prints its results as JSON.
+// Runs the load of the failover measurements with ioredis in Sentinel mode.
 const { Redis } = require("ioredis");
+const { FailoverLoad } = require("./failover-load.js");
 
-const [name, rate, port, ...hosts] = process.argv.slice(2);
+const [rate, name, port, ...hosts] = process.argv.slice(2);
 const redis = new Redis({
   name,
   sentinels: hosts.map((host) => ({ host, port: Number(port) })),
@@ -22,52 +21,11 @@ const redis = new Redis({
 // A broken connection counts only through the writes that it delays or fails.
 redis.on("error", () => {});
 
-const acknowledged = [];
-const errorMessages = {};
-const inFlight = new Set();
-let sent = 0;
-let errors = 0;
-let longestPauseMs = 0;
-let lastAcknowledgedMs;
-let primary;
+const load = new FailoverLoad();
 
-function onAcknowledged(number) {
-  acknowledged.push(number);
-  const nowMs = performance.now();
-  longestPauseMs = Math.max(longestPauseMs, nowMs - (lastAcknowledgedMs ?? nowMs));
-  lastAcknowledgedMs = nowMs;
-  const address = redis.stream.remoteAddress;
-  if (address && address !== primary) console.log((primary = address));
+async function write(key, value) {
+  await redis.set(key, value);
+  load.acknowledgedBy(redis.stream.remoteAddress);
 }
 
-function onError(error) {
-  errors++;
-  errorMessages[error.message] = (errorMessages[error.message] ?? 0) + 1;
-}
-
-function write(number) {
-  const request = redis
-    .set(`write:${number}`, number)
-    .then(() => onAcknowledged(number), onError)
-    .then(() => inFlight.delete(request));
-  inFlight.add(request);
-}
-
-async function finish(timer) {
-  clearInterval(timer);
-  const stoppedMs = performance.now();
-  await Promise.all(inFlight);
-  // A pause that has not ended counts too.
-  const pauseMs = Math.max(longestPauseMs, stoppedMs - lastAcknowledgedMs);
-  const results = { pause_s: pauseMs / 1000, errors, error_messages: errorMessages, acknowledged };
-  process.stdout.write(JSON.stringify(results), () => process.exit());
-}
-
-redis.once("ready", () => {
-  const startedMs = performance.now();
-  const timer = setInterval(() => {
-    while (sent < ((performance.now() - startedMs) * rate) / 1000) write(sent++);
-  }, 1000 / rate);
-  process.on("SIGUSR2", () => (longestPauseMs = 0));
-  process.on("SIGTERM", () => finish(timer));
-});
+redis.once("ready", () => load.start(rate, write));

@@ -12,14 +12,16 @@ from . import Failure, Fatal
 from .machines import SOURCE
 
 IOREDIS_VERSION = "6.2.0"
+PACKAGES = SOURCE.parent.parent / "deploy/packages"
 # Earlier versions of valkey-benchmark cannot run for a duration.
 VALKEY_VERSION_MIN = (9, 1)
 
 
 def find(configurations, load_generator, with_etcd):
-    """Returns the local files to copy, by their path on the machines."""
+    """Returns the local files to copy, by their path on the machines. The load generator may be None."""
     files = {f"bin/{configuration.program}": configuration.binary for configuration in configurations}
-    files["bin/quorate-bench"] = load_generator
+    if load_generator:
+        files["bin/quorate-bench"] = load_generator
     for binary in files.values():
         if not (os.path.isfile(binary) and os.access(binary, os.X_OK)):
             raise Fatal(f"{binary} is not an executable file; run cargo build --release -p quorate -p bench")
@@ -38,32 +40,58 @@ def bundled_libraries(binary):
     return {f"lib/{Path(path).name}": path for path in re.findall(r"=> (\S+/\.\./lib/\S+)", listing)}
 
 
-def install(machines, files, with_ioredis):
+def install(machines, files, clients):
+    """Copies the files to the machines, and those of the clients `ioredis`, `http` and `go` that are named."""
     with tempfile.TemporaryDirectory() as directory:
-        if with_ioredis:
-            npm = ["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", directory]
-            if not shutil.which("npm") or subprocess.run([*npm, f"ioredis@{IOREDIS_VERSION}"]).returncode != 0:
-                raise Fatal("cannot install ioredis with npm; the ioredis workloads and the faults need it")
+        packages = [f"ioredis@{IOREDIS_VERSION}"] if "ioredis" in clients else []
+        if "http" in clients:
+            tarball = build("the Node.js package, which --clients http needs", PACKAGES, directory, "node")
+            packages.append(Path(directory, tarball.strip()))
+
+        if packages:
+            npm = ["npm", "install", "--loglevel", "error", "--no-fund", "--no-audit", "--prefix", directory]
+            build("the Node.js clients, which the faults and the workload ioredis need", *npm, *packages)
             scripts = {script.name: script for script in SOURCE.glob("*.js")}
             files = {**files, **scripts, "node_modules": Path(directory, "node_modules")}
+
+        if "go" in clients:
+            binary = Path(directory, "go-load")
+            go = ["env", "CGO_ENABLED=0", "go", "build", "-buildvcs=false", "-o", binary]
+            build("the Go client, which the workload discovery needs", *go, cwd=SOURCE / "go-load")
+            files = {**files, "bin/go-load": binary}
+
         machines.install(files)
 
 
-def versions(machines, configurations, with_ioredis, with_etcd):
+def build(description, *command, cwd=None):
+    """Runs a local command, and returns its output."""
+    if not shutil.which(command[0]):
+        raise Fatal(f"cannot build {description}: {command[0]} is not on the PATH")
+    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True)
+    if result.returncode != 0:
+        raise Fatal(f"cannot build {description}: {(result.stderr or result.stdout).strip()}")
+    return result.stdout
+
+
+def versions(machines, configurations, clients, with_etcd):
     """Returns the programs' versions. Runs them on every machine, to detect an incompatible one before measuring."""
     found = {}
     try:
         for machine in machines.all:
             for configuration in configurations:
-                build = json.loads(machine.run(configuration.program, "version", "--output", "json"))
-                found[configuration.name] = "{version}, commit {commit}, profile {profile}".format(**build)
+                version = json.loads(machine.run(configuration.program, "version", "--output", "json"))
+                found[configuration.name] = "{version}, commit {commit}, profile {profile}".format(**version)
             found["Valkey"] = re.search(r"v=(\S+)", machine.run("valkey-server", "--version"))[1]
             if with_etcd:
                 found["etcd"] = re.search(r"Version: (\S+)", machine.run("etcd", "--version"))[1]
-        machines.client.run("quorate-bench", "--version")
-        if with_ioredis:
+        if "generator" in clients:
+            machines.client.run("quorate-bench", "--version")
+        if clients & {"ioredis", "http"}:
             found["Node.js"] = machines.client.run("node", "--version").strip().lstrip("v")
+        if "ioredis" in clients:
             found["ioredis"] = IOREDIS_VERSION
+        if "go" in clients:
+            found["Go"] = machines.client.run("go-load", "-version").strip().removeprefix("go")
     except Failure as failure:
         raise Fatal(f"cannot run a program on {failure}") from None
     if tuple(map(int, found["Valkey"].split(".")[:2])) < VALKEY_VERSION_MIN:

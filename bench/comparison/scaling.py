@@ -4,13 +4,14 @@ The limit imitates separate machines, because a further server brings its own CP
 others. It is in force only during a measurement.
 """
 
+import json
 import time
 from dataclasses import replace
 from functools import partial
 
 from . import Failure, Fatal, performance
 from .pauses import PauseDetector
-from .workloads import CONNECTIONS, KEY, VALUE_BYTES, Workload
+from .workloads import CONNECTIONS, FILL_KEYS_PER_SECOND_MIN, KEY, OVERRUN_S_MAX, VALUE_BYTES, Workload
 
 NODES = (3, 5, 6, 9)
 # The rest of a shared machine is for the clients and the kernel.
@@ -27,6 +28,8 @@ WARMUP_S = 1
 # So many that a key expires before it is written again, whatever the throughput.
 WRITTEN_KEYS = 100_000_000
 IDLE_S = 2
+# The workload of the Go client, which has keys of its own and needs no quorate-bench.
+DISCOVERY = "discovery"
 
 
 def cpu_percent(cores, nodes):
@@ -66,6 +69,18 @@ def set_by_slot(clients, system):
     return metrics(clients, float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]))
 
 
+def run_go_client(clients, system, options, timeout_s):
+    options = [*options, "-keys", clients.keys, "-value-size", VALUE_BYTES, "-calls", CONNECTIONS * len(system.hosts)]
+    # The client gets one address, and discovers the others.
+    return clients.machine.start("load", "go-load", *options, system.endpoints("http")[0]).finish(timeout_s)
+
+
+def with_discovery(clients, system):
+    options = ["-warmup", f"{WARMUP_S}s", "-duration", f"{clients.duration_s}s"]
+    row = json.loads(run_go_client(clients, system, options, clients.duration_s + OVERRUN_S_MAX))
+    return {**metrics(clients, row["per_second"], row["p50_ms"], row["p99_ms"]), "slow_percent": row["slow_percent"]}
+
+
 def metrics(clients, per_second, p50_ms, p99_ms):
     requests = per_second * (clients.duration_s + WARMUP_S)
     return {"per_second": per_second, "p50_ms": p50_ms, "p99_ms": p99_ms, "requests": requests}
@@ -85,6 +100,7 @@ WORKLOADS = {
     "get": at_any_node("Reads", read_ratio=1),
     "get-by-slot": by_slot("Reads by slot", partial(generated, read_ratio=1, protocol="cluster_protocol")),
     "http": at_any_node("HTTP, 10 % writes", read_ratio=0.9, protocol="http_protocol"),
+    DISCOVERY: Workload("Go client with discovery, 10 % writes", with_discovery, lambda system: system.has_discovery),
     "set": at_any_node("Writes", read_ratio=0),
     "set-by-slot": by_slot("Writes by slot", set_by_slot),
 }
@@ -97,7 +113,10 @@ def sample_name(workload, nodes):
 def measure(machines, clients, system, workloads, percent):
     """Starts the system, and yields the name and the metrics of its idle time and of each workload that it supports."""
     system.start()
-    clients.fill(system)
+    if set(workloads) - {DISCOVERY}:
+        clients.fill(system)
+    if DISCOVERY in workloads and system.has_discovery:
+        run_go_client(clients, system, ["-fill"], OVERRUN_S_MAX + clients.keys / FILL_KEYS_PER_SECOND_MIN)
     clients, nodes = replace(clients, warmup_s=WARMUP_S), len(system.hosts)
     system.set_default_ttl(TTL_MS)
     yield sample_name("idle", nodes), measure_idle(system)

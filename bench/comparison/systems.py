@@ -32,6 +32,8 @@ class System:
     # The protocols of quorate-bench for the ordinary workloads, for the one over HTTP, and for routing by slot.
     protocol, http_protocol, cluster_protocol = "resp", None, None
     waitaof = False
+    # Whether Quorate's own clients can discover the nodes.
+    has_discovery = False
 
     def __init__(self, machines, name, port, servers=3):
         self.machines, self.name, self.port = machines, name, port
@@ -93,6 +95,7 @@ class System:
 
 class Quorate(System):
     http_protocol, cluster_protocol = "http", "resp-cluster"
+    has_discovery = True
     HTTP_PORT, PEER_PORT, RESP_PORT, CLUSTER_PORT = 17071, 17171, 17271, 17371
     sentinel_port = RESP_PORT
 

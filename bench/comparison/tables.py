@@ -58,7 +58,12 @@ PAUSES = Table("Failover: longest pause in seconds", fault_rows("pause_s"), ".2f
 ERRORS = Table(f"Failover: failed writes, at {WRITES_PER_SECOND} writes per second", fault_rows("errors"), ",.0f")
 # A median would hide a loss that occurs in few trials.
 LOST = Table("Failover: acknowledged writes lost, in the worst trial", fault_rows("lost"), ",.0f", max)
-TABLES = [RATES, LATENCIES, CPU, PAUSES, ERRORS, LOST]
+# Only the HTTP client reports these two.
+WAITS = Table("Failover: longest wait of one write in seconds, in the worst trial", fault_rows("wait_s"), ".2f", max)
+HEDGES = Table(
+    "Failover: % of writes hedged before the fault, in the worst trial", fault_rows("hedged_percent"), ".2f", max
+)
+TABLES = [RATES, LATENCIES, CPU, PAUSES, WAITS, ERRORS, LOST, HEDGES]
 
 
 def scaling_rows(record, title, workload, metric):
@@ -85,6 +90,9 @@ def scaling_tables(record):
         loaded(CPU.title, "cpu_us", ".0f"),
         loaded("CPU time in % of the sum of the servers' limits", "limit_percent", ".0f"),
         *(loaded(f"Latency in ms, {name}", f"{name}_ms", ".1f") for name in pauses.QUANTILES),
+        loaded(
+            "% of calls slower than the hedge delay, an upper limit for those that were hedged", "slow_percent", ".2f"
+        ),
         loaded("Frames between nodes per request", "frames", ".2f"),
         loaded("Log entries per request", "entries", ".3f"),
         loaded("Expired keys per request", "expired", ".2f"),
@@ -164,6 +172,10 @@ def markdown_table(table, record):
 
 def markdown(record):
     lines = ["# Benchmark run", "", *provenance(record), ""]
+    for run in record.later_runs():
+        lines += [f"These results are from a later run: {'; '.join(run.header['systems'])}.", "", *provenance(run)]
+        lines += [f"- Before it began, the machine had {conditions(run, name)}" for name in run.header["profiles"]]
+        lines.append("")
     lines.append("A cell has the median of the repeats, unless stated otherwise, and then their minimum and maximum.")
     if any("paused" in sample for sample in record.samples):
         lines.append(f"{PAUSE_MARK} marks a percentile that pauses of the machine affected.")
