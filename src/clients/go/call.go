@@ -146,7 +146,7 @@ func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
 	}
 	c.needsAttempt = false
 	c.send(next)
-	return c.silentSince().Add(c.client.options.HedgeDelay), true
+	return c.handleSilence(now)
 }
 
 // handleSilence hedges if all attempts have been silent for long enough. Its results are those of advance.

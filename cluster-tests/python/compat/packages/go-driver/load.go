@@ -46,6 +46,24 @@ func (d *driver) getOrLoad(r request) (any, error) {
 	return value, err
 }
 
+// plainGet loads a missing key without a fill lease, which the scenarios use to show the race that a lease prevents.
+func (d *driver) plainGet(r request) (any, error) {
+	var value json.RawMessage
+	entry, err := d.client.Get(ctx, string(r.Key))
+	if err == nil {
+		err = entry.Value.Decode(&value)
+	}
+	if !errors.Is(err, quorate.ErrMiss) {
+		return value, err
+	}
+
+	if value, err = d.load(r); err != nil {
+		return nil, err
+	}
+	_, err = d.client.Set(ctx, string(r.Key), value, r.options()...)
+	return value, err
+}
+
 // zeroDisables converts a duration of the protocol, in which 0 disables a feature, to one in which 0 is the default.
 func zeroDisables(ms *int64) time.Duration {
 	if ms != nil && *ms == 0 {

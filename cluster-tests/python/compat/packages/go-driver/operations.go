@@ -28,6 +28,8 @@ func (d *driver) execute(r request) (any, error) {
 		return d.executeOnLock(r)
 	case "get":
 		return d.getOrLoad(r)
+	case "plain_get":
+		return d.plainGet(r)
 	case "hit_cost":
 		return d.hitCost(r)
 	case "invalidate":
