@@ -1,14 +1,23 @@
-// Runs the shared scenarios' requests with the npm package, on ioredis or node-redis. The requests and replies are JSON
-// lines on stdin and stdout. The runner copies this file next to a node_modules that has the installed package.
+// Runs the shared scenarios' requests with the npm package, over HTTP or on ioredis or node-redis. The requests and
+// replies are JSON lines on stdin and stdout. The runner copies this file next to a node_modules that has the installed
+// package.
 
+import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
-import { Cache, CacheUnavailable, LockLost, LockTimeout, WaitTimeout } from "quorate";
+import { Cache, CacheUnavailable, Client, LockLost, LockTimeout, WaitTimeout } from "quorate";
+import { ConnectionError, ProblemError, TimeoutError } from "quorate";
+
+// A JSON value travels as text, so the driver needs the package's parser, which keeps all digits and is not exported.
+const require = createRequire(import.meta.url);
+const { parseJson, stringifyJson } = require(require.resolve("quorate").replace(/index\.js$/, "json.js"));
 
 const HIT_COST_ROUNDS = 20;
 
 const config = JSON.parse(process.argv[2]);
-const nodes = config.addresses.map((address) => {
+const isHttp = config.client === "node-http";
+const nodes = config.addresses?.map((address) => {
   const colon = address.lastIndexOf(":");
   return { host: address.slice(0, colon), port: Number(address.slice(colon + 1)) };
 });
@@ -43,13 +52,30 @@ const reversed = {
   loads: (data) => JSON.parse(Buffer.from(data).reverse().toString()),
 };
 
-const client = await (config.client === "ioredis" ? connectIoredis() : connectNodeRedis());
-const cache = new Cache(client, {
+const commonOptions = {
   leaseMs: config.lease_ms ?? undefined,
   loadMaxMs: config.load_max_ms ?? undefined,
   timeoutMs: config.timeout_ms ?? undefined,
-  serializer: config.serializer === "reversed" ? reversed : undefined,
-});
+};
+
+function createHttpClient() {
+  return new Client({
+    ...commonOptions,
+    endpoints: config.endpoints,
+    namespace: config.namespace ?? undefined,
+    token: config.token ?? undefined,
+    ca: config.ca_file ? readFileSync(config.ca_file) : undefined,
+    discovery: config.discovery ?? undefined,
+    hedgeDelayMs: config.hedge_delay_ms ?? undefined,
+  });
+}
+
+const client = await { "node-http": createHttpClient, ioredis: connectIoredis, "node-redis": connectNodeRedis }[
+  config.client
+]();
+const serializer = config.serializer === "reversed" ? reversed : undefined;
+const cache = isHttp ? client : new Cache(client, { ...commonOptions, serializer });
+const watches = new Map();
 const locks = new Map();
 
 async function load(id, keys) {
@@ -91,9 +117,20 @@ const operations = {
 
   invalidate: ({ tags }) => cache.invalidate(tags).then(() => true),
 
-  delete: ({ keys }) => cache.delete(keys).then(() => true),
+  async delete({ keys }) {
+    await (isHttp ? Promise.all([keys].flat().map((key) => client.delete(key))) : cache.delete(keys));
+    return true;
+  },
 
   async plain_get({ id, key, ttl_ms }) {
+    if (isHttp) {
+      const entry = await client.get(key);
+      if (entry) return entry.value;
+      const value = (await load(id, [key]))[key] ?? null;
+      await client.set(key, value, { ttlMs: ttl_ms });
+      return value;
+    }
+
     const cached = await client.get(key);
     if (cached !== null) return JSON.parse(cached);
     const value = (await load(id, [key]))[key] ?? null;
@@ -105,7 +142,7 @@ const operations = {
   lock({ id, name, ttl_ms, wait_ms }) {
     return new Promise((resolve, reject) => {
       const scope = cache.withLock(name, { ttlMs: ttl_ms, waitMs: wait_ms }, (lock) => {
-        resolve(lock.fence);
+        resolve(Number(lock.fence));
         return new Promise((leave) => locks.set(id, { lock, leave, scope }));
       });
       scope.catch(reject);
@@ -132,7 +169,7 @@ const operations = {
 
   async hit_cost({ id, key, count }) {
     const loader = async () => (await load(id, [key]))[key];
-    const get = { call: async () => JSON.parse(await client.get(key)), samples: [] };
+    const get = { call: isHttp ? () => client.get(key) : async () => JSON.parse(await client.get(key)), samples: [] };
     const hit = { call: () => cache.getOrLoad(key, loader), samples: [] };
     for (let round = 0; round < HIT_COST_ROUNDS; round++) {
       for (const { call, samples } of [get, hit]) {
@@ -147,6 +184,145 @@ const operations = {
   },
 };
 
+const decodeKey = (key) => (typeof key === "string" ? key : Buffer.from(key.b64, "base64"));
+const encodeKey = (key) => (typeof key === "string" ? key : { b64: key.toString("base64") });
+const decodeInteger = (text) => (text === undefined || text === null ? undefined : BigInt(text));
+
+function decodeValue(value) {
+  if ("b64" in value) return Buffer.from(value.b64, "base64");
+  return "text" in value ? value.text : parseJson(value.json);
+}
+
+function encodeValue(value) {
+  if (Buffer.isBuffer(value)) return { b64: value.toString("base64") };
+  return typeof value === "string" ? { text: value } : { json: stringifyJson(value) };
+}
+
+function encodeEntry({ key, value, version, expiresInMs }) {
+  return { key: encodeKey(key), value: encodeValue(value), version: `${version}`, expires_in_ms: expiresInMs };
+}
+
+/** Converts the result of any operation on one key. */
+function encodeResult(result) {
+  if (typeof result === "bigint") return `${result}`;
+  if (result === null || typeof result === "boolean") return result;
+  return "key" in result ? encodeEntry(result) : { version: `${result.version}`, created: result.created };
+}
+
+/** Returns only the options that the request has, because the client refuses those that a call does not take. */
+function writeOptions(request) {
+  const options = {
+    ttlMs: request.ttl_ms,
+    keepTtl: request.keep_ttl,
+    tags: request.tags,
+    ifVersion: decodeInteger(request.if_version),
+    ifAbsent: request.if_absent,
+    ifPresent: request.if_present,
+    by: decodeInteger(request.by),
+  };
+  return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined && value !== null));
+}
+
+function decodeOperation(operation) {
+  const op = operation.op === "incr" ? "increment" : operation.op;
+  const value = op === "set" ? { value: decodeValue(operation.value) } : {};
+  return { op, key: decodeKey(operation.key), ...value, ...writeOptions(operation) };
+}
+
+function decodeComparison({ key, version, present }) {
+  return present === undefined ? { key: decodeKey(key), version: BigInt(version) } : { key: decodeKey(key), present };
+}
+
+function encodeResults(results) {
+  return results.map((result) => (result.ok ? { ok: encodeResult(result.value) } : encodeHttpError(result.error)));
+}
+
+function encodeEvent({ type, key, version, value }) {
+  return {
+    type,
+    key: key === undefined ? undefined : encodeKey(key),
+    version: version?.toString(),
+    value: value === undefined ? undefined : encodeValue(value),
+  };
+}
+
+const httpOperations = {
+  kv_get: ({ key }) => client.get(decodeKey(key)).then(encodeResult),
+
+  kv_set: (request) =>
+    client.set(decodeKey(request.key), decodeValue(request.value), writeOptions(request)).then(encodeResult),
+
+  kv_delete: (request) => client.delete(decodeKey(request.key), writeOptions(request)),
+
+  kv_cas: ({ key, version, value }) =>
+    client.compareAndSwap(decodeKey(key), BigInt(version), decodeValue(value)).then(encodeResult),
+
+  kv_incr: (request) => client.increment(decodeKey(request.key), writeOptions(request)).then(encodeResult),
+
+  kv_touch: ({ key, ttl_ms }) => client.touch(decodeKey(key), ttl_ms),
+
+  kv_batch: (request) => client.batch(request.operations.map(decodeOperation)).then(encodeResults),
+
+  async kv_txn(request) {
+    const { succeeded, results } = await client.transaction({
+      compare: request.compare?.map(decodeComparison),
+      then: request.then?.map(decodeOperation),
+      else: request.else?.map(decodeOperation),
+    });
+    return { succeeded, results: encodeResults(results) };
+  },
+
+  async kv_scan({ prefix, page_size }) {
+    const entries = [];
+    for await (const entry of client.scan({ prefix: decodeKey(prefix), pageSize: page_size ?? undefined })) {
+      entries.push(encodeEntry(entry));
+    }
+    return entries;
+  },
+
+  async watch({ id, prefix }) {
+    watches.set(id, await client.watch({ prefix: decodeKey(prefix) }));
+    return true;
+  },
+
+  async watch_next({ handle, count }) {
+    const [watch, events] = [watches.get(handle), []];
+    while (events.length < count) {
+      const { done, value } = await watch.next();
+      if (done) throw new Error("the watch is closed");
+      events.push(encodeEvent(value));
+    }
+    return events;
+  },
+
+  watch_close({ handle }) {
+    watches.get(handle).close();
+    return watches.delete(handle);
+  },
+
+  invalidate_prefix: ({ prefix }) => client.invalidatePrefix(decodeKey(prefix)).then(() => true),
+
+  voters: ({ group }) => client.voters(group).then(({ leader, voters }) => ({ leader, voters })),
+
+  add_voter: ({ group, node }) => client.addVoter(group, node).then(() => true),
+
+  remove_voter: ({ group, node }) => client.removeVoter(group, node).then(() => true),
+
+  // The options are an object of the application, so only the client belongs to the package.
+  debug_strings: () => [inspect(client, { depth: null, showHidden: true }), JSON.stringify(client), client].join("\n"),
+
+  resources: () => ({ tasks: process.getActiveResourcesInfo().length }),
+};
+
+function encodeHttpError(error) {
+  let kind = "other";
+  if (error instanceof ProblemError) kind = error.type ?? `http-${error.status}`;
+  if (error instanceof ConnectionError) kind = "unreachable";
+  if (error instanceof TimeoutError) kind = "timeout";
+  if (error instanceof TypeError) kind = "invalid";
+  return { error: kind, message: inspect(error), outcome: error.outcome };
+}
+
 const errorKinds = [
   [LoadError, "load"],
   [WaitTimeout, "wait-timeout"],
@@ -155,14 +331,21 @@ const errorKinds = [
   [LockLost, "lock-lost"],
 ];
 
+/** The requests that the Redis drivers also have report every transient failure as `unavailable`. */
+function encodeSharedError(error) {
+  const isTransient = error instanceof ProblemError && [408, 429, 500, 502, 503, 504].includes(error.status);
+  const isOutage = isTransient || error instanceof ConnectionError || error instanceof TimeoutError;
+  const kind = errorKinds.find(([type]) => error instanceof type)?.[1] ?? (isOutage ? "unavailable" : "other");
+  return { error: kind, message: String(error), outcome: error.outcome ?? error.cause?.outcome };
+}
+
 async function serve(request) {
   try {
-    const execute = () => operations[request.op](request);
+    const execute = () => (operations[request.op] ?? httpOperations[request.op])(request);
     const result = request.copies ? Promise.all(Array.from({ length: request.copies }, execute)) : execute();
     return { id: request.id, ok: await result };
   } catch (error) {
-    const kind = errorKinds.find(([type]) => error instanceof type)?.[1] ?? "other";
-    return { id: request.id, error: kind, message: String(error) };
+    return { id: request.id, ...(request.op in httpOperations ? encodeHttpError(error) : encodeSharedError(error)) };
   }
 }
 

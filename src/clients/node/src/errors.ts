@@ -1,4 +1,72 @@
-/** The cache is unreachable or cannot serve the command now. `cause` is the Redis client's error. */
+/**
+ * What is known about a write that has failed.
+ *
+ * - `not_applied`: the write has not happened, and never will.
+ * - `unknown`: the write may have happened, or may still happen, at most once.
+ */
+export type Outcome = "not_applied" | "unknown";
+
+/** The name of a problem type of the HTTP API, without `/problems/`. Later servers may add others. */
+export type ProblemType =
+  | "bad-request" | "bad-key" | "unauthenticated" | "forbidden" | "miss" | "unknown-namespace" | "unknown-node"
+  | "unknown-group" | "unknown-operation" | "not-found" | "conflict" | "operation-running" | "would-lose-quorum"
+  | "request-expired" | "version-mismatch" | "stale-fence" | "too-large" | "misdirected" | "invalid-value"
+  | "not-a-number" | "locked" | "queue-full" | "rate-limited" | "internal" | "origin-failed" | "no-leader"
+  | "not-ready" | "moving" | "timeout" | "quota-exceeded" | "disk-full" | (string & {});
+
+/** The base class of the errors of a call. An invalid argument is a `TypeError` instead, and nothing is sent. */
+export class QuorateError extends Error {
+  override name = "QuorateError";
+  /** Whether the write has happened. It is undefined for a read. */
+  outcome: Outcome | undefined;
+
+  constructor(message: string, options: { cause?: unknown; outcome?: Outcome | undefined } = {}) {
+    super(message, options.cause === undefined ? undefined : { cause: options.cause });
+    this.outcome = options.outcome;
+  }
+}
+
+/** A node or a proxy has refused the call. Test `type`, and never the message. */
+export class ProblemError extends QuorateError {
+  override name = "ProblemError";
+  /** The problem type. It is undefined if the response had none, as with the error page of a proxy. */
+  readonly type: ProblemType | undefined;
+  /** The HTTP status of the response, or of the operation in a batch or a transaction. */
+  readonly status: number;
+  /** For `version-mismatch`: the version that the key has, if it exists. */
+  readonly currentVersion: bigint | undefined;
+  /** How long the server wants the client to wait before another call, in milliseconds. */
+  readonly retryAfterMs: number | undefined;
+
+  constructor(
+    message: string,
+    fields: Pick<ProblemError, "status"> &
+      Partial<Pick<ProblemError, "type" | "currentVersion" | "retryAfterMs" | "outcome">>,
+  ) {
+    super(message, fields);
+    this.type = fields.type;
+    this.status = fields.status;
+    this.currentVersion = fields.currentVersion;
+    this.retryAfterMs = fields.retryAfterMs;
+  }
+}
+
+/** No endpoint could be reached, or every certificate was rejected. `cause` is the latest error of the network. */
+export class ConnectionError extends QuorateError {
+  override name = "ConnectionError";
+}
+
+/** A request was sent, but no response arrived before the call's deadline. */
+export class TimeoutError extends QuorateError {
+  override name = "TimeoutError";
+}
+
+/** The call's `signal` was aborted, and `cause` is its reason, or the client was closed. */
+export class AbortError extends QuorateError {
+  override name = "AbortError";
+}
+
+/** A load, a lock or a method of `Cache` could not reach the cache. `cause` is the error of the request. */
 export class CacheUnavailable extends Error {
   override name = "CacheUnavailable";
 }
@@ -22,4 +90,8 @@ export function ignore(): void {}
 
 export function ignoreUnavailable(error: unknown): undefined {
   if (!(error instanceof CacheUnavailable)) throw error;
+}
+
+export function unavailable(cause: Error): CacheUnavailable {
+  return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause });
 }

@@ -1,28 +1,34 @@
+import type { Backend } from "./backend.js";
 import { CacheUnavailable, ignore } from "./errors.js";
 import type { Settings } from "./options.js";
-import { type Command, type Transport, until } from "./transport.js";
+import { onAbort, until } from "./waiting.js";
 
 /** The result of a load for the callers that joined it. `data` is null if the key is absent. */
-export type Outcome = { kind: "stored"; data: Buffer | null } | { kind: "failed"; error: unknown } | { kind: "retry" };
+export type LoadResult =
+  | { kind: "stored"; data: Buffer | null }
+  | { kind: "failed"; error: unknown }
+  | { kind: "retry" };
 
 /** The rendezvous of the callers in this process that need the same key. It is in `table` while callers may join. */
 export class Flight {
-  outcome: Outcome | undefined;
-  readonly #joiners = new Set<(outcome: Outcome) => void>();
+  outcome: LoadResult | undefined;
+  readonly #joiners = new Set<(outcome: LoadResult) => void>();
 
   constructor(private readonly table: Map<string, Flight>, private readonly key: string) {
     table.set(key, this);
   }
 
-  /** Waits for the outcome, which is "retry" at the deadline. */
-  join(deadline: number): Promise<Outcome> {
+  /** Waits for the outcome, which is "retry" at the deadline or after an abort. */
+  join(deadline: number, signal: AbortSignal | undefined): Promise<LoadResult> {
     return new Promise((resolve) => {
-      const leave = (outcome: Outcome) => {
+      const leave = (outcome: LoadResult) => {
         clearTimeout(timer);
+        unsubscribe();
         this.#joiners.delete(leave);
         resolve(outcome);
       };
       const timer = setTimeout(leave, until(deadline), { kind: "retry" });
+      const unsubscribe = onAbort(signal, () => leave({ kind: "retry" }));
       this.#joiners.add(leave);
     });
   }
@@ -32,7 +38,7 @@ export class Flight {
     if (this.table.get(this.key) === this) this.table.delete(this.key);
   }
 
-  end(outcome: Outcome): void {
+  end(outcome: LoadResult): void {
     this.close();
     this.outcome ??= outcome;
     for (const leave of this.#joiners) leave(this.outcome);
@@ -40,15 +46,15 @@ export class Flight {
 }
 
 /** A lease that cannot be released expires soon, so a failure is not reported. */
-export function releaseToken(transport: Transport, key: string, token: string): Promise<unknown> {
-  return transport.send(key, ["CACHE.RELEASE", key, token]).catch(ignore);
+export function releaseToken(backend: Backend, key: string, token: string): Promise<unknown> {
+  return backend.releaseLease(key, token).catch(ignore);
 }
 
 /** A fill lease, which is renewed until `fill` or `release` is called. */
 export class Lease {
   #timer: NodeJS.Timeout | undefined;
 
-  constructor(readonly transport: Transport, readonly key: string, readonly token: string, readonly flight: Flight) {}
+  constructor(readonly backend: Backend, readonly key: string, readonly token: string, readonly flight: Flight) {}
 
   keepRenewed(leaseMs: number, loadMaxMs: number): this {
     const deadline = performance.now() + loadMaxMs;
@@ -56,11 +62,12 @@ export class Lease {
     const renew = async () => {
       if (renewing) return;
       renewing = true;
-      const command: Command = ["CACHE.RENEW", this.key, this.token, `${leaseMs}`];
-      const reply = performance.now() < deadline ? await this.transport.send(this.key, command).catch(ignore) : 0;
-      renewing = false;
       // A failed renewal is repeated at the next tick.
-      if (`${reply}` !== "0") return;
+      const isOverdue = performance.now() >= deadline;
+      const isValid = !isOverdue && (await this.backend.renewLease(this.key, this.token, leaseMs).catch(() => true));
+      renewing = false;
+      if (isValid) return;
+
       clearInterval(this.#timer);
       this.flight.end({ kind: "retry" });
     };
@@ -74,14 +81,12 @@ export class Lease {
     clearInterval(this.#timer);
     // A caller that arrives after the fill was sent may have seen a later invalidation, so it must not get this value.
     this.flight.close();
-    const expiry = data === null ? ["PX", `${absentTtlMs}`] : ttlMs === undefined ? [] : ["PX", `${ttlMs}`];
-    const command: Command = data === null ? ["CACHE.ABSENT", this.key] : ["CACHE.SET", this.key, data];
-    command.push(...expiry, "FILL", this.token);
-    if (tags.length > 0) command.push("TAGS", `${tags.length}`, ...tags);
+
+    const fill = { data, tags, ttlMs: data === null ? absentTtlMs : ttlMs };
     try {
       // A fill that is rejected because of a tag may leave the lease in place.
-      if ((await this.transport.send(this.key, command)) === null) void this.release();
-      else this.flight.end({ kind: "stored", data });
+      if (await this.backend.fill(this.key, this.token, fill)) this.flight.end({ kind: "stored", data });
+      else void this.release();
     } catch (error) {
       if (error instanceof CacheUnavailable) return void this.release();
       await this.release({ error });
@@ -93,6 +98,6 @@ export class Lease {
   async release(failure?: { error: unknown }): Promise<void> {
     clearInterval(this.#timer);
     this.flight.end(failure ? { kind: "failed", ...failure } : { kind: "retry" });
-    await releaseToken(this.transport, this.key, this.token);
+    await releaseToken(this.backend, this.key, this.token);
   }
 }

@@ -1,13 +1,11 @@
 /// <reference types="node" preserve="true" />
 import { inspect } from "node:util";
+import { TIMER_MAX_MS } from "./waiting.js";
 
 /** One tag, or a list of tags. */
 export type Tags = string | readonly string[];
 
-export interface Serializer {
-  dumps(value: unknown): string | Uint8Array;
-  loads(data: Buffer): unknown;
-}
+export type Awaitable<T> = T | PromiseLike<T>;
 
 /** The options that a cache object has as defaults, and that each call can override. */
 export interface LoadOptions {
@@ -23,41 +21,34 @@ export interface LoadOptions {
   failOpen?: boolean | undefined;
 }
 
-export interface CacheOptions extends LoadOptions {
+/** The options of one load. */
+export interface LoadCallOptions extends LoadOptions {
+  /** Ends this call with an `AbortError`. A loader that has started continues, because others may wait for it. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The options for loading that only a constructor takes, and the defaults of the others. */
+export interface LoaderOptions extends LoadOptions {
   /** The duration of a fill lease, which is renewed during the load. Default: 5 s. */
   leaseMs?: number | undefined;
   /** Renewal stops after this time, so that a hung loader does not block its key for ever. Default: 5 min. */
   loadMaxMs?: number | undefined;
-  /** A command without a reply after this time fails with `CacheUnavailable`. Default: 10 s. */
-  timeoutMs?: number | undefined;
-  /** The maximum number of duplicates of the client for blocking commands. Default: 4. */
-  waitConnections?: number | undefined;
-  /** Default: JSON. */
-  serializer?: Serializer | undefined;
 }
 
+/** The options of `withLock`. */
 export interface LockOptions {
   /** The lock expires this long after its last renewal. Default: 30 s. */
   ttlMs?: number | undefined;
   /** How long to wait for the lock; 0 tries once. Default: 10 s. */
   waitMs?: number | undefined;
-  /** Cancels the wait. It has no effect after the lock has been acquired. */
+  /** Ends the wait with an `AbortError`. It has no effect after the lock has been acquired. */
   signal?: AbortSignal | undefined;
 }
 
 const LOAD_OPTIONS = ["ttlMs", "refreshMs", "absentTtlMs", "waitMs", "failOpen"];
-export const CACHE_OPTIONS = [...LOAD_OPTIONS, "leaseMs", "loadMaxMs", "timeoutMs", "waitConnections", "serializer"];
-export const CALL_OPTIONS = [...LOAD_OPTIONS, "tags"];
+export const LOADER_OPTIONS = [...LOAD_OPTIONS, "leaseMs", "loadMaxMs"];
+const CALL_OPTIONS = [...LOAD_OPTIONS, "tags", "signal"];
 export const LOCK_OPTIONS = ["ttlMs", "waitMs", "signal"];
-
-/** Node.js fires a timer immediately if its delay is longer. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
-
-export function serialize(serializer: Serializer, value: unknown): Buffer {
-  const data = serializer.dumps(value);
-  if (typeof data === "string" || data instanceof Uint8Array) return Buffer.from(data);
-  throw invalid("result of the serializer", data, "a string or bytes; cache only values that it supports");
-}
 
 export function invalid(name: string, value: unknown, expected: string): TypeError {
   return new TypeError(`invalid ${name} ${inspect(value, { depth: 0 })}: expected ${expected}`);
@@ -87,9 +78,14 @@ export function record<T>(options: T, known: readonly string[]): T {
   return options;
 }
 
-function flag(name: string, value: boolean): boolean {
+export function flag(name: string, value: boolean): boolean {
   if (typeof value !== "boolean") throw invalid(name, value, "true or false");
   return value;
+}
+
+export function abortSignal(value: AbortSignal | undefined): AbortSignal | undefined {
+  if (value === undefined || typeof value?.addEventListener === "function") return value;
+  throw invalid("signal", value, "an AbortSignal");
 }
 
 export function callable(name: string, value: unknown): void {
@@ -105,7 +101,7 @@ export function list(name: string, items: string | Iterable<string>): string[] {
 
 export type Settings = ReturnType<typeof settings>;
 
-export function settings(options: LoadOptions, defaults: LoadOptions, known = CALL_OPTIONS) {
+export function settings(options: LoadCallOptions, defaults: LoadOptions, known = CALL_OPTIONS) {
   const ttlMs = ttl("ttlMs", record(options, known).ttlMs ?? defaults.ttlMs, 1);
   return {
     ttlMs,
@@ -113,5 +109,6 @@ export function settings(options: LoadOptions, defaults: LoadOptions, known = CA
     absentTtlMs: ttl("absentTtlMs", options.absentTtlMs ?? defaults.absentTtlMs, 0) ?? ttlMs ?? 60_000,
     waitMs: integer("waitMs", options.waitMs ?? defaults.waitMs ?? 10_000, 0),
     failOpen: flag("failOpen", options.failOpen ?? defaults.failOpen ?? false),
+    signal: abortSignal(options.signal),
   };
 }

@@ -87,6 +87,34 @@ for (const [name, connect] of Object.entries(clients)) {
   });
 }
 
+test("a value that is not JSON is returned and kept, unless the serializer is custom", async (t) => {
+  const client = await clients.ioredis(t);
+  for (const value of ["Ann", Buffer.from([34, 255, 34])]) {
+    const key = unique();
+    await client.set(key, value);
+    assert.deepEqual(await new Cache(client).getOrLoad(key, never), value);
+    assert.deepEqual(await client.getBuffer(key), Buffer.from(value));
+
+    const custom = new Cache(client, { serializer: { dumps: serialize, loads: deserialize } });
+    assert.equal(await custom.getOrLoad(key, () => "replaced"), "replaced");
+  }
+});
+
+test("a signal ends one caller's wait for a load, and not that of the others", async (t) => {
+  const [client, key, controller] = [await clients.ioredis(t), unique(), new AbortController()];
+  const { blocked } = observeDuplicates(client);
+  const finish = await startLoad(new Cache(await clients.ioredis(t)), key);
+  const cache = new Cache(client);
+  const cancelled = cache.getOrLoad(key, never, { signal: controller.signal });
+  await blocked;
+  const patient = cache.getOrLoad(key, never);
+
+  controller.abort("reason");
+  await assert.rejects(cancelled, { name: "AbortError", cause: "reason" });
+  await finish(1);
+  assert.equal(await patient, 1);
+});
+
 test("a lease that is granted after the timeout is released", async (t) => {
   const [client, key, resume] = [await clients["node-redis"](t), unique(), deferred()];
   const delayed = {

@@ -1,7 +1,7 @@
 // This file is only compiled, with `tsc --strict` against the installed package.
 
 import { Cluster, Redis } from "ioredis";
-import { Cache, CacheUnavailable, type Lock, type Serializer } from "quorate";
+import { Cache, CacheUnavailable, Client, type Lock, ProblemError, type Serializer } from "quorate";
 import { createClient, createClientPool, createCluster, createSentinel } from "redis";
 
 type User = { id: number; name: string };
@@ -46,4 +46,27 @@ export async function use(signal: AbortSignal): Promise<unknown> {
     return lock.fence;
   });
   return [fromMap, fromObject, wrapped, fence];
+}
+
+export async function useHttp(signal: AbortSignal): Promise<unknown> {
+  const client = new Client({ endpoints: ["node1"], discovery: true, ttlMs: 60_000 });
+  const entry = await client.get<User>("user:1", { signal });
+  const name: string | undefined = entry?.value.name;
+  // @ts-expect-error: A version is a bigint.
+  await client.compareAndSwap("user:1", 1, name);
+  await client.delete(new Uint8Array([255])).catch((error) => error instanceof ProblemError && error.outcome);
+
+  const [read, counted] = await client.batch([{ op: "get", key: "a" }, { op: "increment", key: "b", by: 2n }]);
+  const numbers: (bigint | undefined)[] = [read.ok ? read.value?.version : 0n, counted.ok ? counted.value : 0n];
+
+  const compare = [{ key: "a", present: true }];
+  const result = await client.transaction({ compare, then: [{ op: "delete", key: "a" }] });
+  const existed: boolean = result.succeeded && result.results[0].ok && result.results[0].value;
+
+  for await (const { value } of client.scan<User>({ prefix: "user:" })) value.name.trim();
+  for await (const event of await client.watch({ signal })) if (event.type === "put") numbers.push(event.version);
+
+  const user: User | null = await client.getOrLoad("user:1", () => findUser(1), { signal });
+  const fence: bigint = await client.withLock("job", {}, (lock) => lock.fence);
+  return [existed, user, fence];
 }

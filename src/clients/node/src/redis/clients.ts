@@ -1,5 +1,5 @@
 // The differences between the Redis clients. Neither is imported, so an application needs only one of them.
-import { invalid, text } from "./options.js";
+import { invalid, text } from "../options.js";
 import type { Command } from "./transport.js";
 
 /** A standalone, cluster or Sentinel client of ioredis or node-redis. */

@@ -1,52 +1,29 @@
-import { setTimeout as sleep } from "node:timers/promises";
+import { Breaker } from "../breaker.js";
+import { ignore, unavailable } from "../errors.js";
+import { backoff, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import type { Adapter } from "./clients.js";
-import { CacheUnavailable, ignore } from "./errors.js";
 
 const UNAVAILABLE = /^(LOADING|CLUSTERDOWN|TRYAGAIN|MASTERDOWN|UNKNOWN|BUSY|THROTTLED|OOM)\b/;
 /** An error reply starts with its code. The clients' own errors, which are about connections, do not. */
 const ERROR_REPLY = /^[A-Z]{3,}( |$)/;
-const WAIT_SLICE_MS = 1000;
-const BACKOFF_FIRST_MS = 50;
-const BACKOFF_MAX_MS = 400;
 /** Longer than the backoff, so that a waiter finds the connection that was opened for it. */
 const IDLE_MS = 500;
-/** The circuit breaker opens after this many failures in a row. */
-const FAILURES_MAX = 3;
-const PROBE_INTERVAL_MS = 250;
 
 export type Command = [name: string, ...args: (string | Buffer)[]];
-export type Wait = { deadline: number; attempt: number };
 /** Receives a reply that arrives after its command has timed out, to undo the command. */
 type OnLate<T> = (reply: T) => void;
 
 /** Sends commands with a timeout, and keeps blocking commands off the application's connection. */
 export class Transport {
+  readonly breaker: Breaker = new Breaker(async () => this.send(undefined, ["PING"]));
   readonly #idle = new Map<Adapter, NodeJS.Timeout>();
-  #failures = 0;
-  #probeAfter = 0;
 
   /** `budget` is the number of duplicates that may still be opened. */
   constructor(private readonly shared: Adapter, private readonly timeoutMs: number, private budget: number) {}
 
   send<T>(key: string | undefined, command: Command, onLate?: OnLate<T>, wait?: Wait): Promise<T> {
     if (wait) return this.#wait(key, command, wait, onLate);
-    const reply = this.#limit(this.shared.send<T>(key, command), onLate);
-    reply.then(
-      () => (this.#failures = 0),
-      (error) => (this.#failures = error instanceof CacheUnavailable ? this.#failures + 1 : 0),
-    );
-    return reply;
-  }
-
-  /** Returns whether the latest commands have failed. It then probes the cache in the background. */
-  hasOutage(): boolean {
-    if (this.#failures < FAILURES_MAX) return false;
-    if (performance.now() >= this.#probeAfter) {
-      this.#probeAfter = Infinity;
-      const probe = async () => this.send(undefined, ["PING"]);
-      void probe().catch(ignore).then(() => (this.#probeAfter = performance.now() + PROBE_INTERVAL_MS));
-    }
-    return true;
+    return this.breaker.observe(this.#limit(this.shared.send<T>(key, command), onLate));
   }
 
   /** Repeats a command whose key was busy: with `WAIT` if a duplicate is free, and otherwise after a backoff. */
@@ -116,19 +93,4 @@ export class Transport {
 
 function isPermanent(error: Error): boolean {
   return error instanceof TypeError || (ERROR_REPLY.test(error.message) && !UNAVAILABLE.test(error.message));
-}
-
-function unavailable(cause: Error): CacheUnavailable {
-  return new CacheUnavailable(`the cache is unavailable: ${cause.message || cause.name}`, { cause });
-}
-
-/** Returns the whole milliseconds until the deadline, from 1 to `maxMs`. */
-export function until(deadline: number, maxMs = Infinity): number {
-  return Math.max(1, Math.ceil(Math.min(maxMs, deadline - performance.now())));
-}
-
-/** Sleeps for an exponentially growing time with jitter, but not beyond the deadline. */
-export function backoff({ deadline, attempt }: Wait): Promise<void> {
-  const delayMs = Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** attempt) * (0.5 + Math.random() / 2);
-  return sleep(until(deadline, delayMs));
 }

@@ -1,81 +1,59 @@
-import { Adapter, type RedisClient } from "./clients.js";
-import { ignore, ignoreUnavailable, WaitTimeout } from "./errors.js";
+import type { Backend, Lookup } from "./backend.js";
+import { ignoreUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
-import { Holder } from "./lock.js";
-import { CACHE_OPTIONS, LOCK_OPTIONS } from "./options.js";
-import { callable, integer, invalid, list, record, serialize, settings, text, ttl } from "./options.js";
-import type { CacheOptions, LoadOptions, LockOptions, Serializer, Settings, Tags } from "./options.js";
-import { type Command, Transport, type Wait } from "./transport.js";
-
-export interface Lock {
-  /** The fencing token, which is greater than those of all earlier owners. */
-  readonly fence: number;
-  /** Aborted with a `LockLost` as soon as the lock may have been lost. */
-  readonly signal: AbortSignal;
-  /** Stores a value atomically with a check of the lock, or throws `LockLost`. Without `ttlMs`, the TTL is kept. */
-  set(key: string, value: unknown, options?: { ttlMs?: number | undefined }): Promise<void>;
-}
+import { callable, integer, invalid, list, settings, text } from "./options.js";
+import type { Awaitable, LoadCallOptions, LoaderOptions, LoadOptions, Settings, Tags } from "./options.js";
+import { abortable, aborted, throwIfAborted, type Wait } from "./waiting.js";
 
 const LEASE_MAX_MS = 60_000;
 /** Acquiring more leases at once could take longer than they last. */
 const BATCH_KEYS_MAX = 500;
-const json: Serializer = { dumps: (value) => JSON.stringify(value), loads: (data) => JSON.parse(data.toString()) };
 
-type Awaitable<T> = T | PromiseLike<T>;
 type Mapping<T> = ReadonlyMap<string, T> | Readonly<Record<string, T>>;
 type Loader = (keys: string[]) => Awaitable<Mapping<unknown>>;
-
-/** The reply to `CACHE.GET`. The token is a string if ioredis has the option `stringNumbers`. */
-type Reply = [data: Buffer | null, token: number | string | null];
-
-/** The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. */
-type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
 
 /** A key to load. It has no lease if the cache is unavailable, and is `cached` if it is being refreshed. */
 type Miss = { key: string; tags: string[]; lease?: Lease; cached?: Lookup["found"] };
 
-const tokenOf = ([, token]: Reply) => (Number(token) > 0 ? `${token}` : undefined);
 const hasLease = ({ token }: Lookup) => token !== undefined;
 const mustWait = ({ found, token }: Lookup) => !found && token === undefined;
 
-/** Stampede protection, tags and locks on a client that the application connects and closes. */
-export class Cache {
-  readonly #transport: Transport;
-  readonly #prefix: string;
+/** Loads missing keys with stampede protection. `Client` and `Cache` inherit these methods. */
+export abstract class LoadingCache {
+  readonly #backend: Backend;
   readonly #defaults: LoadOptions;
   readonly #leaseMs: number;
   readonly #loadMaxMs: number;
-  readonly #serializer: Serializer;
   readonly #flights = new Map<string, Flight>();
 
-  constructor(client: RedisClient, options: CacheOptions = {}) {
-    settings(options, {}, CACHE_OPTIONS);
-    const { leaseMs = 5000, loadMaxMs = 300_000, timeoutMs = 10_000, waitConnections = 4, serializer = json } = options;
-    callable("serializer.dumps", serializer.dumps);
-    callable("serializer.loads", serializer.loads);
-    const adapter = new Adapter(client);
-    const budget = integer("waitConnections", waitConnections, 0);
-    this.#transport = new Transport(adapter, integer("timeoutMs", timeoutMs, 1), budget);
-    this.#prefix = adapter.prefix;
-    this.#defaults = { ...options };
+  /** The subclass has checked that `options` has no unknown names. */
+  protected constructor(backend: Backend, options: LoaderOptions) {
+    this.#backend = backend;
+    const { ttlMs, refreshMs, absentTtlMs, waitMs, failOpen, leaseMs = 5000, loadMaxMs = 300_000 } = options;
+    this.#defaults = { ttlMs, refreshMs, absentTtlMs, waitMs, failOpen };
+    settings({}, this.#defaults);
     this.#leaseMs = integer("leaseMs", leaseMs, 1, LEASE_MAX_MS);
     this.#loadMaxMs = integer("loadMaxMs", loadMaxMs, 1);
-    this.#serializer = serializer;
   }
 
   /**
    * Returns the cached value, or null if the loader returned null or undefined. On a miss, one caller among all
-   * processes runs its loader, and the others wait. The value has always passed through the serializer.
+   * processes runs its loader, and the others wait. The value has always been serialized and parsed again, so a
+   * miss and a hit return equal values.
+   *
+   * @throws `WaitTimeout`, `CacheUnavailable` unless `failOpen` is set, or the error of the loader.
    */
   async getOrLoad<T>(
     key: string,
     loader: () => Awaitable<T>,
-    options: LoadOptions & { tags?: Tags | undefined } = {},
+    options: LoadCallOptions & { tags?: Tags | undefined } = {},
   ): Promise<NonNullable<T> | null> {
     callable("loader", loader);
     const call = settings(options, this.#defaults);
     const miss = { key: text("key", key), tags: options.tags === undefined ? [] : list("tag", options.tags) };
-    return (await this.#get(miss, async () => new Map([[key, await loader()]]), call)) as NonNullable<T> | null;
+
+    const value = this.#get(miss, async () => new Map([[key, await loader()]]), call);
+    return (await abortable(value, call.signal)) as NonNullable<T> | null;
   }
 
   /**
@@ -85,23 +63,15 @@ export class Cache {
   async getOrLoadMany<T>(
     keys: string | Iterable<string>,
     loader: (missing: string[]) => Awaitable<Mapping<T>>,
-    options: LoadOptions & { tags?: Tags | ((key: string) => Tags) | undefined } = {},
+    options: LoadCallOptions & { tags?: Tags | ((key: string) => Tags) | undefined } = {},
   ): Promise<Map<string, NonNullable<T>>> {
     callable("loader", loader);
     const call = settings(options, this.#defaults);
     const { tags = [] } = options;
     const tagsOf = (key: string) => list("tag", typeof tags === "function" ? tags(key) : tags);
     const requested = list("key", keys).map((key) => ({ key, tags: tagsOf(key) }));
-    const values = new Map<string, unknown>(requested.map(({ key }) => [key, null]));
-    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock. It is for one
-    // key at a time, so that no waiter outlives a failed call and runs its loader afterwards.
-    let busy = await this.#readBatch(requested, loader, call, values);
-    const deadline = performance.now() + call.waitMs;
-    for (let first = busy.shift(); first; first = busy.shift()) {
-      values.set(first.key, await this.#get(first, loader, call, deadline));
-      busy = await this.#readBatch(busy, loader, call, values);
-    }
-    return new Map([...values].filter(([, value]) => value !== null)) as Map<string, NonNullable<T>>;
+
+    return (await abortable(this.#getMany(requested, loader, call), call.signal)) as Map<string, NonNullable<T>>;
   }
 
   /** Returns a cached version of a function. `key` and `tags` are computed from the arguments of each call. */
@@ -119,31 +89,19 @@ export class Cache {
     };
   }
 
-  /** Removes the values with any of these tags, and rejects their loads in flight. It never fails open. */
-  async invalidate(tags: Tags): Promise<void> {
-    if (arguments.length > 1) throw invalid("arguments", [...arguments], "one tag or one list of tags");
-    const names = list("tag", tags);
-    if (names.length > 0) await this.#transport.send(undefined, ["CACHE.INVALIDATE", "TAG", ...names]);
-  }
+  async #getMany(requested: Miss[], loader: Loader, call: Settings): Promise<Map<string, unknown>> {
+    const values = new Map<string, unknown>(requested.map(({ key }) => [key, null]));
 
-  /** Removes these keys, and rejects their loads in flight. It never fails open. */
-  async delete(keys: string | Iterable<string>): Promise<void> {
-    if (arguments.length > 1) throw invalid("arguments", [...arguments], "one key or one list of keys");
-    const names = list("key", keys).map((key) => this.#prefix + key);
-    await Promise.all(names.map((name) => this.#transport.send(name, ["DEL", name])));
-  }
+    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock. It is for one
+    // key at a time, so that no waiter outlives a failed call and runs its loader afterwards.
+    let busy = await this.#readBatch(requested, loader, call, values);
+    const deadline = performance.now() + call.waitMs;
+    for (let first = busy.shift(); first; first = busy.shift()) {
+      values.set(first.key, await this.#get(first, loader, call, deadline));
+      busy = await this.#readBatch(busy, loader, call, values);
+    }
 
-  /** Runs `body` with the lock, and renews the lock meanwhile. Throws `LockLost` afterwards if the lock was lost. */
-  async withLock<T>(name: string, options: LockOptions, body: (lock: Lock) => Awaitable<T>): Promise<T> {
-    callable("body (the third argument)", body);
-    const ttlMs = integer("ttlMs", record(options, LOCK_OPTIONS).ttlMs ?? 30_000, 1);
-    const holder = new Holder(this.#transport, this.#prefix + text("lock name", name), ttlMs);
-    const set: Lock["set"] = async (key, value, write = {}) => {
-      const data = serialize(this.#serializer, value);
-      await holder.set(this.#prefix + text("key", key), data, ttl("ttlMs", record(write, ["ttlMs"]).ttlMs, 1));
-    };
-    const waitMs = integer("waitMs", options.waitMs ?? 10_000, 0);
-    return holder.run(waitMs, options.signal, () => body({ fence: holder.fence, signal: holder.lost.signal, set }));
+    return new Map([...values].filter(([, value]) => value !== null));
   }
 
   /** Reads or loads keys into `values`. Returns those that other callers are loading. */
@@ -176,7 +134,7 @@ export class Cache {
       let reply = await this.#read(miss.key, call);
       if (reply && mustWait(reply) && performance.now() < deadline) {
         const flight = this.#flights.get(miss.key);
-        const outcome = flight && (await flight.join(deadline));
+        const outcome = flight && (await flight.join(deadline, call.signal));
         if (!outcome) reply = await this.#watch(miss.key, call, deadline);
         else if (outcome.kind === "stored") return this.#decode(outcome.data && Buffer.from(outcome.data));
         else if (outcome.kind === "failed") throw outcome.error;
@@ -190,27 +148,12 @@ export class Cache {
   }
 
   /** Reads the key, or returns undefined to fail open. With `wait`, it waits for another caller's lease to end. */
-  async #read(key: string, call: Settings, wait?: Wait, hasDiscarded = false): Promise<Lookup | undefined> {
-    if (call.failOpen && this.#transport.hasOutage()) return undefined;
-    const name = this.#prefix + key;
-    const command: Command = ["CACHE.GET", name, "FILL", `${this.#leaseMs}`];
-    if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
-    const onLate = (reply: Reply) => tokenOf(reply) && releaseToken(this.#transport, name, `${reply[1]}`);
-    const pending = this.#transport.send(name, command, onLate, wait);
-    const reply = await (call.failOpen ? pending.catch(ignoreUnavailable) : pending);
-    if (!reply) return undefined;
-    const [data, token] = [reply[0], tokenOf(reply)];
-    if (data === null) return { found: reply[1] === null || token ? undefined : { value: null }, token };
-    try {
-      return { found: { value: this.#decode(data) }, token };
-    } catch (error) {
-      process.emitWarning(`the value of "${key}" cannot be deserialized, so it counts as a miss: ${error}`, "Quorate");
-    }
-    if (token) return { found: undefined, token };
-    // Another program may keep writing such values, so the second one is left alone.
-    if (hasDiscarded) return undefined;
-    await this.#transport.send(name, ["DELEX", name, "IFEQ", data]).catch(ignore);
-    return this.#read(key, call, undefined, true);
+  async #read(key: string, call: Settings, wait?: Wait): Promise<Lookup | undefined> {
+    throwIfAborted(call.signal);
+    if (call.failOpen && this.#backend.hasOutage()) return undefined;
+
+    const lookup = this.#backend.read(key, this.#leaseMs, call, wait);
+    return call.failOpen ? lookup.catch(ignoreUnavailable) : lookup;
   }
 
   /** Waits for another process's load on behalf of all callers in this process. Returns undefined to fail open. */
@@ -223,7 +166,7 @@ export class Cache {
         reply = await this.#read(key, call, { deadline, attempt: attempt++ });
         // Another caller in this process got the lease first, and its loader failed.
         if (flight.outcome?.kind === "failed") {
-          if (reply?.token) await releaseToken(this.#transport, this.#prefix + key, reply.token);
+          if (reply?.token) await releaseToken(this.#backend, key, reply.token);
           throw flight.outcome.error;
         }
       } while (reply && mustWait(reply) && performance.now() < deadline);
@@ -235,12 +178,18 @@ export class Cache {
 
   #lease(miss: Miss, { found: cached, token }: Lookup): Miss {
     const flight = this.#flights.get(miss.key) ?? new Flight(this.#flights, miss.key);
-    const lease = new Lease(this.#transport, this.#prefix + miss.key, `${token}`, flight);
+    const lease = new Lease(this.#backend, miss.key, `${token}`, flight);
     return { ...miss, cached, lease: lease.keepRenewed(this.#leaseMs, this.#loadMaxMs) };
   }
 
   /** Calls the loader once, and ends all leases. */
   async #load(misses: Miss[], loader: Loader, call: Settings): Promise<Map<string, unknown>> {
+    // The abort concerns only this caller, so the callers that have joined it read again.
+    if (call.signal?.aborted) {
+      await Promise.all(misses.map(({ lease }) => lease?.release()));
+      throw aborted(call.signal);
+    }
+
     let results;
     try {
       const requested = new Set(misses.map(({ key }) => key));
@@ -256,7 +205,7 @@ export class Cache {
       }
       results = misses.map((miss) => {
         const value: unknown = values.get(miss.key);
-        const data = value === undefined || value === null ? null : serialize(this.#serializer, value);
+        const data = value === undefined || value === null ? null : this.#backend.encode(value);
         return { ...miss, data, value: this.#decode(data && Buffer.from(data)) };
       });
     } catch (error) {
@@ -270,6 +219,6 @@ export class Cache {
   }
 
   #decode(data: Buffer | null): unknown {
-    return data === null ? null : this.#serializer.loads(data);
+    return data === null ? null : this.#backend.decode(data);
   }
 }

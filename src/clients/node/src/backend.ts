@@ -1,0 +1,40 @@
+// The requests that loads and locks need. The logic above them is the same for HTTP and for the Redis protocol.
+
+import type { Settings } from "./options.js";
+import type { Wait } from "./waiting.js";
+
+/** The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. */
+export type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
+
+/** An encoded value for a fill, or null for the key's absence. Without `ttlMs`, the namespace's default applies. */
+export type Fill = { data: Buffer | null; ttlMs: number | undefined; tags: string[] };
+
+/** One acquisition of a lock. `ended` is aborted when the owner no longer needs the lock. */
+export type Claim = { name: string; owner: string; ttlMs: number; ended: AbortSignal };
+
+/** A request throws `CacheUnavailable` if it could succeed later, and any other error if it was refused. */
+export interface Backend {
+  encode(value: unknown): Buffer;
+  decode(data: Buffer): unknown;
+
+  /** Returns whether the latest requests have failed, so that a load which fails open should send none. */
+  hasOutage(): boolean;
+
+  /**
+   * Reads a key, and takes its fill lease on a miss. With `wait`, it first waits for a while if another caller has the
+   * lease. Returns undefined if the key has a value that can be neither read nor replaced.
+   */
+  read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup | undefined>;
+  /** Returns whether the lease was still valid. */
+  renewLease(key: string, token: string, leaseMs: number): Promise<boolean>;
+  releaseLease(key: string, token: string): Promise<unknown>;
+  /** Returns whether the fill was accepted. */
+  fill(key: string, token: string, fill: Fill): Promise<boolean>;
+
+  /** Returns the fencing token, or null if another owner has the lock. With `wait`, it first waits for a while. */
+  acquireLock(claim: Claim, wait?: Wait): Promise<bigint | null>;
+  /** Returns the fencing token that the owner has now, or null. Any other result than `fence` means a loss. */
+  renewLock(claim: Claim, fence: bigint, validUntil: number): Promise<bigint | null>;
+  /** Returns whether the owner still had the lock. */
+  releaseLock(claim: Claim): Promise<boolean>;
+}

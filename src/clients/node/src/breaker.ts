@@ -1,0 +1,33 @@
+import { CacheUnavailable, ignore } from "./errors.js";
+
+/** The circuit breaker opens after this many failures in a row. */
+const FAILURES_MAX = 3;
+const PROBE_INTERVAL_MS = 250;
+
+/** A circuit breaker, with which loads that fail open stop waiting for a cache that is down. */
+export class Breaker {
+  #failures = 0;
+  #probeAfter = 0;
+
+  /** `probe` sends a harmless request, and passes it to `observe`. */
+  constructor(private readonly probe: () => Promise<unknown>) {}
+
+  observe<T>(request: Promise<T>): Promise<T> {
+    request.then(
+      () => (this.#failures = 0),
+      (error) => (this.#failures = error instanceof CacheUnavailable ? this.#failures + 1 : 0),
+    );
+    return request;
+  }
+
+  /** Returns whether the latest requests have failed. It then probes the cache in the background. */
+  isOpen(): boolean {
+    if (this.#failures < FAILURES_MAX) return false;
+
+    if (performance.now() >= this.#probeAfter) {
+      this.#probeAfter = Infinity;
+      void this.probe().catch(ignore).then(() => (this.#probeAfter = performance.now() + PROBE_INTERVAL_MS));
+    }
+    return true;
+  }
+}

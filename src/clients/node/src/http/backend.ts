@@ -1,0 +1,157 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Backend, Claim, Fill, Lookup } from "../backend.js";
+import { Breaker } from "../breaker.js";
+import { ConnectionError, ProblemError, TimeoutError, unavailable } from "../errors.js";
+import { parseJson, stringifyJson } from "../json.js";
+import { invalid, type Settings } from "../options.js";
+import { abortable, backoffMs, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
+import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
+import type { Request } from "./connections.js";
+import { bodyOf, type Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
+import { type Body, isSuccess, isTransient, problemError, problemType } from "./response.js";
+import { percentEncode, valueFields, valueOf } from "./values.js";
+
+/** A read with `?fill=` starts again when its node has been silent for this long after the read's wait. */
+const FILL_SILENCE_MAX_MS = 2000;
+const INSUFFICIENT_STORAGE = 507;
+
+/** The requests of loads and locks. An encoded value is the JSON object with the fields that carry it. */
+export class HttpBackend implements Backend {
+  readonly #breaker = new Breaker(() => this.#loading(this.#checkReadiness()));
+
+  constructor(private readonly dispatcher: Dispatcher) {}
+
+  encode(value: unknown): Buffer {
+    return Buffer.from(stringifyJson(valueFields(value)));
+  }
+
+  decode(data: Buffer): unknown {
+    return valueOf(parseJson(data.toString()) as Body);
+  }
+
+  hasOutage(): boolean {
+    return this.#breaker.isOpen();
+  }
+
+  read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup> {
+    return this.#loading(this.#read(Buffer.from(key), leaseMs, call, wait));
+  }
+
+  renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
+    return this.#loading(this.#sendWithToken("PATCH", key, token, { op: "touch", ttl_ms: leaseMs }));
+  }
+
+  releaseLease(key: string, token: string): Promise<unknown> {
+    return this.#loading(this.#sendWithToken("DELETE", key, token));
+  }
+
+  fill(key: string, token: string, { data, ttlMs, tags }: Fill): Promise<boolean> {
+    const value = data ? (parseJson(data.toString()) as Body) : { absent: true };
+    const body = { ...value, ttl_ms: ttlMs, tags: tags.length > 0 ? tags : undefined };
+    return this.#loading(this.#sendWithToken("PUT", key, token, body));
+  }
+
+  async acquireLock({ name, owner, ttlMs }: Claim, wait?: Wait): Promise<bigint | null> {
+    const waitMs = wait && until(wait.deadline, WAIT_SLICE_MS);
+    const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs }, waitMs, expects: "fence" };
+
+    const body = await this.#sendForLock(message, this.dispatcher.limits(), "locked");
+    return body ? BigInt(body.fence) : null;
+  }
+
+  async renewLock({ name, owner, ttlMs, ended }: Claim, fence: bigint, validUntil: number): Promise<bigint | null> {
+    const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs, fence }, expects: "fence" };
+    const limits = this.dispatcher.limits({ timeoutMs: until(validUntil), signal: ended });
+    return (await this.#sendForLock(message, limits, "stale-fence")) ? fence : null;
+  }
+
+  async releaseLock({ name, owner }: Claim): Promise<boolean> {
+    const message = { ...this.#forLock("DELETE", name), query: { owner }, expects: "released" };
+    return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
+  }
+
+  /** A read with `?fill=` cannot be hedged, so an ordinary read first finds a node that responds. */
+  async #read(key: Buffer, leaseMs: number, { refreshMs, signal }: Settings, wait?: Wait): Promise<Lookup> {
+    const message = { ...this.dispatcher.forKey("GET", key), expects: "version" };
+    const query = { fill: `${leaseMs}ms`, refresh: refreshMs > 0 ? `${refreshMs}ms` : undefined };
+    const limits = this.dispatcher.limits();
+
+    for (let attempt = 0; ; attempt++) {
+      const first = await this.dispatcher.read(message, { ...limits, signal });
+      const { found } = lookupOf(first);
+      const isDue = refreshMs > 0 && (first.response.body.expires_in_ms ?? Infinity) <= refreshMs;
+      if (found && !isDue) return { found, token: undefined };
+
+      // The signal does not cancel this request, because a lease in a lost response could not be released.
+      const waitMs = wait ? until(wait.deadline, WAIT_SLICE_MS) : 0;
+      const request = { ...message, query, waitMs, timeoutShare: UNHEDGED_TIMEOUT_SHARE };
+      const extended = { ...limits, deadline: limits.deadline + waitMs };
+      const { endpoint } = first.response;
+      try {
+        return lookupOf(await this.dispatcher.readOnce(request, extended, endpoint, FILL_SILENCE_MAX_MS));
+      } catch (error) {
+        const problem = error instanceof ProblemError ? error : undefined;
+        if (!isOutage(error) && problem?.type !== "misdirected") throw error;
+
+        // After a 503, the endpoint is avoided, so the wait that it has requested need not delay the others.
+        const requestedMs = problem?.status === 503 ? 0 : (problem?.retryAfterMs ?? 0);
+        const delayMs = Math.max(requestedMs, backoffMs(attempt, BACKOFF_FIRST_MS));
+        if (performance.now() + delayMs >= limits.deadline) throw error;
+        await abortable(sleep(delayMs), signal);
+      }
+    }
+  }
+
+  /** Returns false if the fill token is no longer valid, which another attempt of this call may have caused. */
+  async #sendWithToken(method: Request["method"], key: string, token: string, body?: Body): Promise<boolean> {
+    const message = { ...this.dispatcher.forKey(method, Buffer.from(key), { "X-Quorate-Fill": token }), body };
+    const reply = await this.dispatcher.read(message, this.dispatcher.limits());
+    if (problemType(reply.response) === "version-mismatch") return false;
+
+    bodyOf(reply);
+    return true;
+  }
+
+  #forLock(method: Request["method"], name: string): Message {
+    if (name === "") throw invalid("lock name", name, "at least one character");
+    const path = `${this.dispatcher.path("locks")}/${percentEncode(name)}`;
+    return { method, path, key: Buffer.from(`lock:${name}`) };
+  }
+
+  /** Returns undefined if the request gets the refusal of the type `expected`. */
+  async #sendForLock(message: Message, limits: Limits, expected?: string): Promise<Body | undefined> {
+    try {
+      const reply = await this.dispatcher.write(message, limits);
+      return expected && problemType(reply.response) === expected ? undefined : bodyOf(reply);
+    } catch (error) {
+      throw isOutage(error) ? unavailable(error as Error) : error;
+    }
+  }
+
+  async #checkReadiness(): Promise<void> {
+    const response = await this.dispatcher.probe(this.dispatcher.limits());
+    if (!isSuccess(response)) throw problemError(response, undefined);
+  }
+
+  /** Reports the failure of a load's request. A full cache counts as unavailable, so that the load can fail open. */
+  #loading<T>(request: Promise<T>): Promise<T> {
+    const reported = request.catch((error) => {
+      throw isOutage(error) || error.status === INSUFFICIENT_STORAGE ? unavailable(error) : error;
+    });
+    return this.#breaker.observe(reported);
+  }
+}
+
+function isOutage(error: unknown): boolean {
+  if (error instanceof ProblemError) return isTransient(error.status, error.type);
+  return error instanceof ConnectionError || error instanceof TimeoutError;
+}
+
+function lookupOf(reply: Reply): Lookup {
+  const { headers } = reply.response;
+  const token = headers["x-quorate-fill"]?.toString();
+  if (problemType(reply.response) !== "miss") return { found: { value: valueOf(bodyOf(reply)) }, token };
+
+  const isAbsent = `${headers["cache-status"]}`.includes("detail=absent");
+  return { found: isAbsent ? { value: null } : undefined, token };
+}

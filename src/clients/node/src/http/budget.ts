@@ -1,0 +1,54 @@
+/** The debt is counted in tenths of a hedge, so that it returns to exactly zero. Each call pays one tenth. */
+const HEDGE_COST = 10;
+const BURST_MIN = 10;
+
+/** Limits hedges to about a tenth of the calls, with a burst for the calls in flight. */
+export class HedgeBudget {
+  #debt = 0;
+  #inFlight = 0;
+  /** The highest number of calls in flight since the debt was last zero. */
+  #peak = 0;
+  #nextOverdraftAt = -Infinity;
+
+  constructor(private readonly hedgeDelayMs: number) {}
+
+  callStarted(): void {
+    this.#inFlight++;
+    this.#peak = Math.max(this.#peak, this.#inFlight);
+    this.#pay(1);
+  }
+
+  callEnded(): void {
+    this.#inFlight--;
+    this.#pay(0);
+  }
+
+  /** Charges for a hedge, unless that would exceed the burst. */
+  tryHedge(): boolean {
+    if (this.#debt + HEDGE_COST > (BURST_MIN + this.#peak) * HEDGE_COST) return false;
+    this.#debt += HEDGE_COST;
+    return true;
+  }
+
+  /** Charges for a hedge beyond the burst, which the client may send once in each hedge delay. */
+  tryOverdraft(now: number): boolean {
+    if (now < this.#nextOverdraftAt) return false;
+    this.#nextOverdraftAt = now + this.hedgeDelayMs;
+    this.#debt += HEDGE_COST;
+    return true;
+  }
+
+  /** Refunds hedges that have overtaken a silent node. */
+  refund(hedges: number): void {
+    this.#pay(hedges * HEDGE_COST);
+  }
+
+  clear(): void {
+    this.#pay(this.#debt);
+  }
+
+  #pay(amount: number): void {
+    this.#debt = Math.max(0, this.#debt - amount);
+    if (this.#debt === 0) this.#peak = this.#inFlight;
+  }
+}

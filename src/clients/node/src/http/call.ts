@@ -1,0 +1,328 @@
+// Failover and hedging: the attempts of one call. docs/reference/http-clients.md has the rules.
+
+import { AbortError, ConnectionError, type Outcome, QuorateError, TimeoutError } from "../errors.js";
+import { aborted, backoffMs, onAbort, SilenceTimer } from "../waiting.js";
+import { Attempt } from "./attempt.js";
+import type { HedgeBudget } from "./budget.js";
+import type { ClusterClock } from "./clock.js";
+import type { Connections, Request } from "./connections.js";
+import type { Endpoint } from "./endpoint.js";
+import { isStored, isSuccess, isTransient, outcomeOf, problemType, retryAfterMs } from "./response.js";
+import type { Response, Result } from "./response.js";
+
+export const BACKOFF_FIRST_MS = 20;
+const IN_FLIGHT_MAX = 8;
+const BUDGET_POLL_MS = 50;
+
+/** The state that the calls of one client share. */
+export interface Shared {
+  connections: Connections;
+  budget: HedgeBudget;
+  clock: ClusterClock;
+  hedgeDelayMs: number;
+}
+
+/** The limits of a call. They also apply to the requests that prepare it, such as a probe. */
+export interface Limits {
+  deadline: number;
+  timeoutMs: number;
+  signal?: AbortSignal | undefined;
+}
+
+export interface Plan extends Limits {
+  request: Request;
+  /** In order of preference. */
+  endpoints: Endpoint[];
+  isWrite?: boolean;
+  /** The time for which the server may wait on purpose. */
+  waitMs?: number | undefined;
+  /**
+   * Examines a response before the general rules. It returns true to end the call with the response, a list of
+   * transient failures to retry, or undefined to leave it to the general rules.
+   */
+  examine?: ((response: Response) => true | Result[] | undefined) | undefined;
+  /** Set for a call that is never hedged. */
+  unhedged?: {
+    retries: "always" | "if-not-applied" | "never";
+    /** Returns the one of these endpoints that responds to a probe. */
+    probe?: (endpoints: Endpoint[]) => Promise<Endpoint>;
+    /** The call fails after this much silence, if that is before its deadline. */
+    silenceMaxMs?: number;
+  };
+}
+
+/** The response that has ended a call, which may be a refusal. `outcome` covers all attempts of a write. */
+export type Reply = { response: Response; outcome: Outcome | undefined; attempts: number };
+
+/** What one call has experienced at one endpoint. */
+type Visits = { count: number; notBefore: number; isRejected: boolean };
+
+/** Sends the attempts of a call. Rejects with a `QuorateError` if the call ends without a response. */
+export function execute(shared: Shared, plan: Plan): Promise<Reply> {
+  return new Promise((resolve, reject) => new Call(shared, plan, resolve, reject).start());
+}
+
+/** A state machine. Each event updates the state, and `#advance` then decides what happens next. */
+class Call {
+  readonly #startedAt = performance.now();
+  readonly #visits = new Map<Endpoint, Visits>();
+  /** Oldest first. */
+  #inFlight: Attempt[] = [];
+  #attempts = 0;
+  #hedges = 0;
+  #hasOverdraft = false;
+  #backoffs = 0;
+
+  /** Set while a retry is due: the end of its backoff. */
+  #retryAt: number | undefined;
+  /** The end of a wait that a refusal has requested for all endpoints. */
+  #notBefore = 0;
+  /** Set when no more attempts may be sent: the end of the wait for those in flight. */
+  #stopAt: number | undefined;
+
+  #wasSent = false;
+  #mayBeApplied = false;
+  #refusal: Response | undefined;
+  #networkError: Error | undefined;
+
+  #timer: SilenceTimer | undefined;
+  #unsubscribe: (() => void) | undefined;
+  #hasEnded = false;
+
+  constructor(
+    private readonly shared: Shared,
+    private readonly plan: Plan,
+    private readonly resolve: (reply: Reply) => void,
+    private readonly reject: (error: unknown) => void,
+  ) {}
+
+  start(): void {
+    this.shared.budget.callStarted();
+    this.#unsubscribe = onAbort(this.plan.signal, () => this.#advance());
+    this.#retryAt = this.#startedAt;
+    this.#advance();
+  }
+
+  #advance(): void {
+    if (this.#hasEnded) return;
+    this.#timer?.cancel();
+    const { signal, deadline, unhedged } = this.plan;
+    const now = performance.now();
+
+    if (signal?.aborted) return this.#abort(aborted(signal));
+    if (this.shared.connections.isClosed) return this.#abort(new AbortError("the client is closed"));
+    if (now >= deadline) return this.#fail();
+
+    if (this.#stopAt !== undefined) return this.#failAt(this.#inFlight.length > 0 ? this.#stopAt : now, now);
+    if (this.#retryAt !== undefined) return this.#retry(this.#retryAt, now);
+
+    const silentSince = Math.max(...this.#inFlight.map((attempt) => attempt.silentSince));
+    if (unhedged) return this.#failAt(silentSince + (unhedged.silenceMaxMs ?? Infinity), now);
+    if (now < silentSince + this.shared.hedgeDelayMs) return this.#wakeAt(silentSince + this.shared.hedgeDelayMs, now);
+    this.#hedge(now);
+  }
+
+  /** Sends the first attempt or a retry, or waits until that is allowed. */
+  #retry(backoffEnd: number, now: number): void {
+    const candidates = this.#candidates(now);
+    const [endpoint] = candidates;
+    const isRepeat = endpoint !== undefined && this.#visitsTo(endpoint).count > 0;
+
+    if (!endpoint || (isRepeat && now < backoffEnd)) {
+      const next = endpoint ? backoffEnd : this.#nextAllowedAt();
+      const isHopeless = this.#inFlight.length === 0 && next >= this.plan.deadline;
+      return isHopeless ? this.#fail() : this.#wakeAt(next, now);
+    }
+
+    if (isRepeat) this.#backoffs++;
+    this.#retryAt = undefined;
+    const probe = this.plan.unhedged?.probe;
+    if (!probe) return this.#send(endpoint);
+
+    // The probe has the same deadline and signal, so this call needs no timer meanwhile.
+    probe(candidates).then(
+      (responsive) => this.#send(responsive),
+      (error) => (this.#attempts > 0 && !(error instanceof AbortError) ? this.#fail() : this.#throw(error)),
+    );
+  }
+
+  #hedge(now: number): void {
+    const [endpoint] = this.#candidates(now);
+    if (!endpoint) return this.#wakeAt(this.#nextAllowedAt(), now);
+
+    const { budget } = this.shared;
+    if (!budget.tryHedge()) {
+      const isUrgent = now >= this.#startedAt + this.plan.timeoutMs / 2;
+      if (!isUrgent || !budget.tryOverdraft(now)) return this.#wakeAt(now + BUDGET_POLL_MS, now);
+      this.#hasOverdraft = true;
+    }
+
+    for (const silent of this.#inFlight) silent.endpoint.avoid();
+    this.#hedges++;
+    this.#send(endpoint);
+  }
+
+  /** Returns the endpoints that may get an attempt now, the best one first. */
+  #candidates(now: number): Endpoint[] {
+    if (now < this.#notBefore) return [];
+
+    const allowed = this.#usable().filter((endpoint) => now >= this.#visitsTo(endpoint).notBefore);
+    const load = (endpoint: Endpoint) => this.#inFlight.filter((attempt) => attempt.endpoint === endpoint).length;
+    return allowed.sort(
+      (a, b) =>
+        load(a) - load(b) ||
+        Number(a.isAvoided) - Number(b.isAvoided) ||
+        this.#visitsTo(a).count - this.#visitsTo(b).count,
+    );
+  }
+
+  /** Returns when the requested waits allow an attempt again, which is never if no endpoint is usable. */
+  #nextAllowedAt(): number {
+    return Math.max(this.#notBefore, Math.min(...this.#usable().map((endpoint) => this.#visitsTo(endpoint).notBefore)));
+  }
+
+  #usable(): Endpoint[] {
+    return this.plan.endpoints.filter((endpoint) => endpoint.isTrusted && !this.#visitsTo(endpoint).isRejected);
+  }
+
+  #visitsTo(endpoint: Endpoint): Visits {
+    let visits = this.#visits.get(endpoint);
+    if (!visits) this.#visits.set(endpoint, (visits = { count: 0, notBefore: 0, isRejected: false }));
+    return visits;
+  }
+
+  #send(endpoint: Endpoint): void {
+    if (this.#hasEnded) return;
+    const oldestHedge = this.#inFlight[1];
+    if (oldestHedge && this.#inFlight.length >= IN_FLIGHT_MAX) this.#abandon(oldestHedge);
+
+    const attempt = new Attempt(this.shared.connections, endpoint, this.plan.request, this.plan.waitMs);
+    this.#inFlight.push(attempt);
+    this.#visitsTo(endpoint).count++;
+    this.#attempts++;
+
+    // An attempt that has been abandoned is no longer in the list.
+    attempt.response
+      .then(
+        (response) => this.#inFlight.includes(attempt) && this.#onResponse(attempt, response),
+        (error) => this.#inFlight.includes(attempt) && this.#onNetworkError(attempt, error),
+      )
+      .catch((error) => this.#throw(error));
+    this.#advance();
+  }
+
+  #onNetworkError(attempt: Attempt, error: Error): void {
+    this.#abandon(attempt);
+    this.#networkError = new Error(`${attempt.endpoint.url}: ${error.message || error.name}`, { cause: error });
+    this.#visitsTo(attempt.endpoint).isRejected = attempt.isCertificateRejected;
+    attempt.endpoint.disconnected();
+    this.#scheduleRetry([], attempt.endpoint);
+  }
+
+  #onResponse(attempt: Attempt, response: Response): void {
+    const hasOvertaken = this.#inFlight[0] !== attempt;
+    this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
+    this.#wasSent = true;
+
+    // A discovered address that belongs to another cluster must not set the clock.
+    const { endpoint, status } = response;
+    const isForeign = status === 421 && endpoint.clusterId !== undefined;
+    const mayRetry = isForeign || isTransient(status, problemType(response));
+    if (isForeign) endpoint.disconnected();
+    else this.shared.clock.observe(response);
+
+    if (mayRetry && status >= 500) endpoint.avoid();
+    else if (!isForeign) endpoint.stopAvoiding();
+
+    const verdict = isForeign ? undefined : this.plan.examine?.(response);
+    if (Array.isArray(verdict)) return this.#scheduleRetry(verdict, endpoint);
+    if (verdict || isSuccess(response) || isStored(response)) return this.#succeed(response, hasOvertaken);
+
+    // The first refusal that is not transient is the call's error, whatever the other attempts report.
+    this.#mayBeApplied ||= outcomeOf(response) === "unknown";
+    if (this.#stopAt === undefined) this.#refusal = response;
+    if (mayRetry) return this.#scheduleRetry([response], endpoint);
+
+    // Another attempt of a write may still get a stored response, which would settle the call.
+    this.#stopAt ??= performance.now() + (this.plan.isWrite ? this.shared.hedgeDelayMs : 0);
+    this.#advance();
+  }
+
+  #scheduleRetry(failures: Result[], endpoint: Endpoint): void {
+    const now = performance.now();
+    const visits = this.#visitsTo(endpoint);
+    for (const failure of failures) {
+      const notBefore = now + (retryAfterMs(failure) ?? 0);
+      if (failure.status === 503) visits.notBefore = Math.max(visits.notBefore, notBefore);
+      else this.#notBefore = Math.max(this.#notBefore, notBefore);
+    }
+
+    const retries = this.plan.unhedged?.retries;
+    if (retries === "never" || (retries === "if-not-applied" && this.#mayBeApplied)) this.#stopAt = now;
+    this.#retryAt ??= now + backoffMs(this.#backoffs, BACKOFF_FIRST_MS);
+    this.#advance();
+  }
+
+  /** Stops waiting for an attempt, whose request may still take effect if it was sent. */
+  #abandon(attempt: Attempt): void {
+    attempt.cancel();
+    this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
+    this.#wasSent ||= attempt.isSent;
+    this.#mayBeApplied ||= attempt.isSent;
+  }
+
+  #wakeAt(time: number, now: number): void {
+    // The first bytes of a response can shorten an allowance for waiting, so the state is checked at least this often.
+    const latest = this.#inFlight.length > 0 ? now + this.shared.hedgeDelayMs : Infinity;
+    this.#timer = new SilenceTimer(Math.min(time, latest, this.plan.deadline), () => this.#advance());
+    if (this.plan.request.isBackground) this.#timer.unref();
+  }
+
+  #failAt(time: number, now: number): void {
+    if (now >= time) this.#fail();
+    else this.#wakeAt(time, now);
+  }
+
+  #succeed(response: Response, hasOvertaken: boolean): void {
+    if (hasOvertaken && this.#hasOverdraft) this.shared.budget.clear();
+    else if (hasOvertaken) this.shared.budget.refund(this.#hedges);
+
+    const outcome = this.#end();
+    const isSettledRefusal = outcome && isStored(response) && !isSuccess(response);
+    this.resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome, attempts: this.#attempts });
+  }
+
+  #fail(): void {
+    const outcome = this.#end();
+    if (this.#refusal) return this.resolve({ response: this.#refusal, outcome, attempts: this.#attempts });
+
+    const elapsedMs = Math.round(performance.now() - this.#startedAt);
+    const details = { outcome, cause: this.#networkError?.cause };
+    const latest = this.#networkError ? `; the latest error was from ${this.#networkError.message}` : "";
+    if (this.#wasSent) this.reject(new TimeoutError(`no response after ${elapsedMs} ms${latest}`, details));
+    else this.reject(new ConnectionError(`could not connect to any endpoint in ${elapsedMs} ms${latest}`, details));
+  }
+
+  #abort(error: AbortError): void {
+    this.#mayBeApplied = true;
+    this.#throw(error);
+  }
+
+  #throw(error: unknown): void {
+    const outcome = this.#end();
+    if (error instanceof QuorateError) error.outcome = outcome;
+    this.reject(error);
+  }
+
+  /** Cancels everything that is left. Returns the outcome of all attempts of a write. */
+  #end(): Outcome | undefined {
+    if (!this.#hasEnded) this.shared.budget.callEnded();
+    this.#hasEnded = true;
+    this.#timer?.cancel();
+    this.#unsubscribe?.();
+    for (const attempt of this.#inFlight) this.#abandon(attempt);
+
+    if (!this.plan.isWrite) return undefined;
+    return this.#mayBeApplied ? "unknown" : "not_applied";
+  }
+}

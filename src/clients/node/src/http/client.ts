@@ -1,0 +1,380 @@
+import { setTimeout as sleep } from "node:timers/promises";
+import { AbortError, ProblemError, QuorateError, TimeoutError } from "../errors.js";
+import { LoadingCache } from "../loading.js";
+import { type Holder, withLock } from "../lock.js";
+import { flag, integer, invalid, list, LOADER_OPTIONS, record, text } from "../options.js";
+import type { Awaitable, LockOptions, Tags } from "../options.js";
+import { until } from "../waiting.js";
+import { HttpBackend } from "./backend.js";
+import { BatchProgress } from "./batch.js";
+import type { Limits } from "./call.js";
+import { bodyOf, Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
+import { array, decodeResult, encodeComparison, encodeOperation } from "./operations.js";
+import { incrementFields, setFields, touchFields, version, writeResultOf } from "./operations.js";
+import { type Body, isRefusal, outcomeOf, problemError, problemType } from "./response.js";
+import type { CallOptions, ClientLock, ClientOptions, DeleteOptions, Entry, IncrementOptions, Key } from "./types.js";
+import type { Operation, OperationResults, ScanOptions, SetOptions, SwapOptions, Transaction } from "./types.js";
+import type { TransactionResult, Value, Voters, Watch, WatchOptions, WriteResult } from "./types.js";
+import { entryOf, keyBytes, percentEncode, prefixText } from "./values.js";
+import { ResumingWatch } from "./watch.js";
+
+const CONNECTION_OPTIONS = ["endpoints", "namespace", "token", "ca", "cert", "key"];
+const CLIENT_OPTIONS = [...CONNECTION_OPTIONS, "timeoutMs", "hedgeDelayMs", "discovery", ...LOADER_OPTIONS];
+const SWAP_OPTIONS = ["ttlMs", "tags", "keepTtl"];
+const SET_OPTIONS = [...SWAP_OPTIONS, "ifVersion", "ifAbsent", "ifPresent"];
+
+const PAGE_SIZE_MAX = 1000;
+const VOTER_CHANGE_TIMEOUT_MS = 60_000;
+const OPERATION_POLL_MS = 100;
+
+type Headers = Record<string, string>;
+
+/**
+ * A client of Quorate's HTTP API. It retries and hedges each call until its deadline, so the failure of one node is
+ * not visible, and the cluster applies each write at most once.
+ *
+ * A call that fails throws a `QuorateError`, whose `outcome` shows whether a write may have happened. An invalid
+ * argument is a `TypeError`. Create one client and share it. It connects on demand, and does not keep the process
+ * alive while it is idle.
+ *
+ * @example
+ * const client = new Client({ endpoints: ["node1", "node2", "node3"] });
+ * await client.set("user:42", { name: "Ann" }, { ttlMs: 60_000 });
+ */
+export class Client extends LoadingCache {
+  readonly #dispatcher: Dispatcher;
+  readonly #backend: HttpBackend;
+
+  constructor(options: ClientOptions = {}) {
+    // This error does not show the argument, which may be a URL with a password.
+    if (typeof options !== "object" || options === null) {
+      throw new TypeError('invalid options: expected an object such as { endpoints: ["node1"] }');
+    }
+    const dispatcher = new Dispatcher(record(options, CLIENT_OPTIONS));
+    const backend = new HttpBackend(dispatcher);
+
+    super(backend, options);
+    this.#dispatcher = dispatcher;
+    this.#backend = backend;
+  }
+
+  /** Reads a key linearizably. Returns null if it is missing. `T` is the type that the caller knows the value has. */
+  async get<T = Value>(key: Key, options?: CallOptions): Promise<Entry<T> | null> {
+    const message = { ...this.#dispatcher.forKey("GET", keyBytes(key)), expects: "version" };
+    const reply = await this.#dispatcher.read(message, this.#dispatcher.limits(options));
+    return problemType(reply.response) === "miss" ? null : (entryOf(bodyOf(reply)) as Entry<T>);
+  }
+
+  /**
+   * Stores a string as text, a `Uint8Array` as bytes, and any other value as JSON.
+   *
+   * @throws `ProblemError` of the type `version-mismatch` if a condition is false.
+   */
+  set(key: Key, value: unknown, options: SetOptions = {}): Promise<WriteResult> {
+    return this.#set(key, value, options, {});
+  }
+
+  /** Stores the value if the key still has this version. Returns null if it has another version, or is missing. */
+  async compareAndSwap(
+    key: Key,
+    expectedVersion: bigint,
+    value: unknown,
+    options: SwapOptions = {},
+  ): Promise<WriteResult | null> {
+    record(options, [...SWAP_OPTIONS, "signal", "timeoutMs"]);
+    try {
+      return await this.set(key, value, { ...options, ifVersion: version("version", expectedVersion) });
+    } catch (error) {
+      if (isRefusal(error, "version-mismatch") || isRefusal(error, "miss")) return null;
+      throw error;
+    }
+  }
+
+  /**
+   * Deletes a key, and rejects the fill of a load in flight. Returns whether the key existed.
+   *
+   * @throws `ProblemError` of the type `version-mismatch` if `ifVersion` is false.
+   */
+  delete(key: Key, options: DeleteOptions = {}): Promise<boolean> {
+    return this.#delete(key, options, {});
+  }
+
+  /**
+   * Adds to a signed 64-bit counter, and returns its new value. A missing key starts at 0.
+   *
+   * @throws `ProblemError` of the type `not-a-number` if the key has another value than an integer.
+   */
+  increment(key: Key, options: IncrementOptions = {}): Promise<bigint> {
+    return this.#increment(key, options, {});
+  }
+
+  /** Sets the TTL of a key, in milliseconds from now. Returns whether the key existed. */
+  async touch(key: Key, ttlMs: number, options?: CallOptions): Promise<boolean> {
+    const body = touchFields(ttlMs);
+    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key)), body, expects: "version" };
+    try {
+      bodyOf(await this.#dispatcher.write(message, this.#dispatcher.limits(options)));
+      return true;
+    } catch (error) {
+      if (isRefusal(error, "miss")) return false;
+      throw error;
+    }
+  }
+
+  /**
+   * Executes independent operations in one request, and returns a result or an error for each. It is not atomic. At
+   * the deadline it returns the results that it has, so it throws only if no response had any, or if it is aborted.
+   */
+  async batch<const L extends readonly Operation[]>(
+    operations: L,
+    options?: CallOptions,
+  ): Promise<OperationResults<L>> {
+    const dispatcher = this.#dispatcher;
+    const limits = dispatcher.limits(options);
+    const body = { operations: this.#encode("operations", operations) };
+    if (!operations[0]) return [] as OperationResults<L>;
+
+    const progress = new BatchProgress(operations);
+    const key = keyBytes(operations[0].key);
+    const message: Message = { method: "POST", path: "/v1/batch", body, key, examine: (reply) => progress.add(reply) };
+
+    let results;
+    try {
+      const reply = await (hasWrite(operations) ? dispatcher.write(message, limits) : dispatcher.read(message, limits));
+      results = progress.results(reply.outcome);
+      if (!results) throw problemError(reply.response, reply.outcome);
+    } catch (error) {
+      if (!(error instanceof QuorateError) || error instanceof AbortError) throw error;
+      results = progress.results(error.outcome);
+
+      // A success without usable results may have applied the writes.
+      if (error.outcome && progress.isMalformed) error.outcome = "unknown";
+      if (!results) throw error;
+    }
+    return results as OperationResults<L>;
+  }
+
+  /**
+   * Executes `then` if every comparison is true, and `else` otherwise. It is atomic, also for keys of different groups.
+   * A false condition of an operation fails only that operation, so use `compare` to guard all of them.
+   */
+  transaction<const Then extends readonly Operation[] = [], const Else extends readonly Operation[] = []>(
+    transaction: Transaction<Then, Else>,
+    options?: CallOptions,
+  ): Promise<TransactionResult<Then, Else>> {
+    return this.#transaction(transaction, options, {});
+  }
+
+  /** Iterates over the keys of the namespace, in no particular order. The pages are not one snapshot. */
+  async *scan<T = Value>(options: ScanOptions = {}): AsyncGenerator<Entry<T>, void, undefined> {
+    let cursor: string | undefined;
+    do {
+      const limits = this.#dispatcher.limits(options, ["prefix", "pageSize"]);
+      const prefix = options.prefix === undefined ? undefined : prefixText(options.prefix);
+      const limit = `${integer("pageSize", options.pageSize ?? 100, 1, PAGE_SIZE_MAX)}`;
+
+      const path = this.#dispatcher.path("kv");
+      const message: Message = { method: "GET", path, query: { prefix, limit, cursor }, expects: "entries" };
+      const page = bodyOf(await this.#dispatcher.read(message, limits));
+
+      for (const row of page.entries) yield entryOf(row) as Entry<T>;
+      cursor = page.cursor ?? undefined;
+    } while (cursor !== undefined);
+  }
+
+  /**
+   * Opens a watch, which yields every change that is made after this call has returned. It resumes at another node if
+   * its own fails, and yields `reset` if it has missed changes. It throws only on a refusal that is not transient.
+   *
+   * @example
+   * for await (const event of await client.watch({ prefix: "user:" })) console.log(event);
+   */
+  async watch(options: WatchOptions = {}): Promise<Watch> {
+    const limits = this.#dispatcher.limits(options, ["prefix", "after"]);
+    const prefix = options.prefix === undefined ? undefined : prefixText(options.prefix);
+    const after = options.after === undefined ? undefined : text("after", options.after);
+    return new ResumingWatch(this.#dispatcher, prefix, after, limits).open();
+  }
+
+  /**
+   * Removes the values with any of these tags, and rejects their loads in flight. It is never hedged, so it fails as
+   * `unknown` if its node stops. Call it again then.
+   */
+  async invalidate(tags: Tags, options?: CallOptions): Promise<void> {
+    const limits = this.#dispatcher.limits(options);
+    const names = list("tag", tags);
+    if (names.length > 0) await this.#invalidate({ tags: names }, limits);
+  }
+
+  /** Like `invalidate`, for the keys with a prefix, which must be UTF-8. An empty prefix matches every key. */
+  async invalidatePrefix(prefix: Key, options?: CallOptions): Promise<void> {
+    await this.#invalidate({ prefix: prefixText(prefix) }, this.#dispatcher.limits(options));
+  }
+
+  /**
+   * Waits for a lock, runs `body`, and releases the lock. The lock is renewed meanwhile.
+   *
+   * @throws `LockTimeout` after `waitMs`, `CacheUnavailable` if the cluster was unreachable until then, or `LockLost`
+   * after `body` has returned if the lock was lost.
+   */
+  withLock<T>(name: string, options: LockOptions, body: (lock: ClientLock) => Awaitable<T>): Promise<T> {
+    return withLock(this.#backend, name, options, body, (holder) => this.#lock(holder));
+  }
+
+  /** Lists the members of a Raft group. */
+  async voters(group: number, options?: CallOptions): Promise<Voters> {
+    const message: Message = { method: "GET", path: votersPath(group), expects: "voters" };
+    const body = bodyOf(await this.#dispatcher.read(message, this.#dispatcher.limits(options)));
+    return { leader: body.leader ?? null, voters: body.voters, learners: body.learners };
+  }
+
+  /**
+   * Makes a node a voter of a group, and waits until that is done. `timeoutMs` is 60 s by default. After an error with
+   * the outcome `unknown`, list the voters, and call it again.
+   */
+  async addVoter(group: number, node: number, options?: CallOptions): Promise<void> {
+    await this.#changeVoters({ method: "POST", path: votersPath(group), body: { node: id("node", node) } }, options);
+  }
+
+  /** Removes a voter from a group, and waits until that is done. It fails as `addVoter` does. */
+  async removeVoter(group: number, node: number, options?: CallOptions): Promise<void> {
+    await this.#changeVoters({ method: "DELETE", path: `${votersPath(group)}/${id("node", node)}` }, options);
+  }
+
+  /** Closes all connections. Open watches, calls in flight and later calls fail with an `AbortError`. */
+  close(): void {
+    this.#dispatcher.close();
+  }
+
+  async #set(key: Key, value: unknown, options: SetOptions, fence: Headers): Promise<WriteResult> {
+    const limits = this.#dispatcher.limits(options, SET_OPTIONS);
+    const body = setFields(value, options);
+    if (flag("keepTtl", options.keepTtl ?? false)) body.keep_ttl = true;
+
+    const message = this.#dispatcher.forKey("PUT", keyBytes(key), { ...conditionHeaders(options), ...fence });
+    return writeResultOf(bodyOf(await this.#dispatcher.write({ ...message, body, expects: "version" }, limits)));
+  }
+
+  async #delete(key: Key, options: DeleteOptions, fence: Headers): Promise<boolean> {
+    const limits = this.#dispatcher.limits(options, ["ifVersion"]);
+    const message = this.#dispatcher.forKey("DELETE", keyBytes(key), { ...conditionHeaders(options), ...fence });
+    return bodyOf(await this.#dispatcher.write({ ...message, expects: "deleted" }, limits)).deleted;
+  }
+
+  async #increment(key: Key, options: IncrementOptions, fence: Headers): Promise<bigint> {
+    const limits = this.#dispatcher.limits(options, ["by", "ttlMs"]);
+    const message = { ...this.#dispatcher.forKey("PATCH", keyBytes(key), fence), body: incrementFields(options) };
+    return BigInt(bodyOf(await this.#dispatcher.write({ ...message, expects: "value" }, limits)).value);
+  }
+
+  async #transaction<Then extends readonly Operation[], Else extends readonly Operation[]>(
+    transaction: Transaction<Then, Else>,
+    options: CallOptions | undefined,
+    headers: Headers,
+  ): Promise<TransactionResult<Then, Else>> {
+    const dispatcher = this.#dispatcher;
+    const limits = dispatcher.limits(options);
+    const { compare = [], then = [], else: otherwise = [] } = record(transaction, ["compare", "then", "else"]);
+    const body = {
+      compare: array("compare", compare).map((comparison) => encodeComparison(dispatcher.namespace, comparison)),
+      then: this.#encode("then", then),
+      else: this.#encode("else", otherwise),
+    };
+
+    const first = compare[0] ?? then[0] ?? otherwise[0];
+    const key = first && keyBytes(first.key);
+    const message: Message = { method: "POST", path: "/v1/txn", headers, body, key, expects: "results" };
+    const isWrite = hasWrite(then) || hasWrite(otherwise);
+    const response = bodyOf(await (isWrite ? dispatcher.write(message, limits) : dispatcher.read(message, limits)));
+
+    const results = (response.succeeded ? then : otherwise).map((operation, index) => {
+      const result = { status: response.results[index].status, body: response.results[index] };
+      return decodeResult(operation, result, outcomeOf(result));
+    });
+    return { succeeded: response.succeeded, results } as TransactionResult<Then, Else>;
+  }
+
+  #encode(name: string, operations: readonly Operation[]): Body[] {
+    return array(name, operations).map((operation) => encodeOperation(this.#dispatcher.namespace, operation));
+  }
+
+  async #invalidate(selection: Body, limits: Limits): Promise<void> {
+    const body = { ns: this.#dispatcher.namespace, ...selection };
+    const message: Message = { method: "POST", path: "/v1/invalidate", body, expects: "invalidated" };
+    message.timeoutShare = UNHEDGED_TIMEOUT_SHARE;
+    bodyOf(await this.#dispatcher.writeUnhedged(message, limits, "always"));
+  }
+
+  #lock(holder: Holder): ClientLock {
+    const fence = { "X-Quorate-Fence": `${percentEncode(holder.name)}=${holder.fence}` };
+    const fenced = async <T>(write: () => Promise<T>): Promise<T> => {
+      holder.lost.signal.throwIfAborted();
+      try {
+        return await write();
+      } catch (error) {
+        throw isRefusal(error, "stale-fence") ? holder.refused() : error;
+      }
+    };
+
+    return {
+      fence: holder.fence,
+      signal: holder.lost.signal,
+      set: (key, value, options = {}) => {
+        const keepTtl = options.keepTtl ?? options.ttlMs === undefined;
+        return fenced(() => this.#set(key, value, { ...options, keepTtl }, fence));
+      },
+      delete: (key, options = {}) => fenced(() => this.#delete(key, options, fence)),
+      increment: (key, options = {}) => fenced(() => this.#increment(key, options, fence)),
+      transaction: (transaction, options) => fenced(() => this.#transaction(transaction, options, fence)),
+    };
+  }
+
+  async #changeVoters(message: Message, options: CallOptions | undefined): Promise<void> {
+    const limits = this.#dispatcher.limits(options, [], VOTER_CHANGE_TIMEOUT_MS);
+    let reply = await this.#dispatcher.writeUnhedged({ ...message, expects: "state" }, limits, "if-not-applied");
+    let operation = bodyOf(reply);
+
+    // The operation has started, so it may complete whatever happens to this call.
+    const poll: Message = { method: "GET", path: `/v1/operations/${percentEncode(operation.id)}`, expects: "state" };
+    try {
+      while (operation.state === "running") {
+        await sleep(until(limits.deadline, OPERATION_POLL_MS));
+        if (performance.now() >= limits.deadline) {
+          throw new TimeoutError(`the operation ${operation.id} is still running after ${limits.timeoutMs} ms`);
+        }
+        reply = await this.#dispatcher.read(poll, limits);
+        operation = bodyOf(reply);
+      }
+    } catch (error) {
+      if (error instanceof QuorateError) error.outcome = "unknown";
+      throw error;
+    }
+
+    if (operation.state === "done") return;
+    const { kind: type, detail = operation.detail, outcome } = operation.error ?? {};
+    const fields = { type, status: reply.response.status, outcome: outcome ?? "unknown" };
+    throw new ProblemError(`the operation ${operation.id} has failed: ${detail}`, fields);
+  }
+}
+
+function hasWrite(operations: readonly Operation[]): boolean {
+  return operations.some(({ op }) => op !== "get");
+}
+
+function conditionHeaders({ ifVersion, ifAbsent = false, ifPresent = false }: SetOptions): Headers {
+  const conditions: Headers[] = [];
+  if (ifVersion !== undefined) conditions.push({ "If-Match": `"${version("ifVersion", ifVersion)}"` });
+  if (flag("ifAbsent", ifAbsent)) conditions.push({ "If-None-Match": "*" });
+  if (flag("ifPresent", ifPresent)) conditions.push({ "If-Match": "*" });
+
+  if (conditions.length > 1) throw invalid("conditions", { ifVersion, ifAbsent, ifPresent }, "at most one of them");
+  return conditions[0] ?? {};
+}
+
+function id(name: string, value: number): number {
+  return integer(name, value, 0, Number.MAX_SAFE_INTEGER);
+}
+
+function votersPath(group: number): string {
+  return `/v1/cluster/groups/${id("group", group)}/voters`;
+}

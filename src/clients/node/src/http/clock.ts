@@ -1,0 +1,23 @@
+import type { Response } from "./response.js";
+
+const RESPONSE_TIME_MAX_MS = 1000;
+
+/** The cluster time, advanced by the monotonic clock. The client never uses its own wall clock. */
+export class ClusterClock {
+  /** The cluster time less the monotonic time. */
+  #offset: number | undefined;
+
+  /** Returns the cluster time at a monotonic time, or undefined before the first response that has one. */
+  at(time: number): number | undefined {
+    return this.#offset === undefined ? undefined : Math.ceil(time + this.#offset);
+  }
+
+  /** A slow response does not show when the node read its clock, so it is used only for lack of another. */
+  observe(response: Response): void {
+    if (this.#offset === undefined || response.durationMs <= RESPONSE_TIME_MAX_MS) this.set(response);
+  }
+
+  set({ clusterTimeMs, sentAt }: Response): void {
+    if (clusterTimeMs !== undefined) this.#offset = clusterTimeMs - sentAt;
+  }
+}

@@ -1,0 +1,64 @@
+import http from "node:http";
+import https from "node:https";
+import type { SecureContext } from "node:tls";
+import type { Endpoint } from "./endpoint.js";
+
+/** An idle connection is closed after this time, before a node or a proxy would close it under a new request. */
+const IDLE_MS = 15_000;
+
+export interface Request {
+  method: "GET" | "PUT" | "PATCH" | "POST" | "DELETE";
+  /** The percent-encoded route, with its query. */
+  path: string;
+  headers?: Record<string, string>;
+  body?: Buffer | undefined;
+  /** A field of the body of every success. A success without it is malformed. */
+  expects?: string | undefined;
+  /** Whether to leave out the token. */
+  isAnonymous?: boolean;
+  /** Whether the process may exit while the request is in flight. */
+  isBackground?: boolean;
+  /** For a watch: the time between its `progress` events. */
+  progressMs?: number;
+}
+
+/** The pools of connections, and the only owner of the token. An idle connection does not keep the process alive. */
+export class Connections {
+  isClosed = false;
+  readonly #token: string | undefined;
+  readonly #secureContext: () => SecureContext;
+  readonly #http = new http.Agent({ keepAlive: true, timeout: IDLE_MS });
+  readonly #https = new https.Agent({ keepAlive: true, timeout: IDLE_MS, rejectUnauthorized: true });
+
+  constructor(token: string | undefined, secureContext: () => SecureContext) {
+    if (token !== undefined && (typeof token !== "string" || !/^[!-~]+( +[!-~]+)*$/.test(token))) {
+      throw new TypeError("invalid token: expected a string of printable ASCII; remove a line break at its end");
+    }
+    this.#token = token;
+    this.#secureContext = secureContext;
+  }
+
+  /** Starts a request. Unlike `fetch`, this neither normalises the path nor follows a redirect. */
+  open(endpoint: Endpoint, request: Request): http.ClientRequest {
+    const headers: http.OutgoingHttpHeaders = { ...request.headers };
+    if (this.#token !== undefined && !request.isAnonymous) headers["Authorization"] = `Bearer ${this.#token}`;
+    if (endpoint.clusterId !== undefined) headers["X-Quorate-Cluster-Id"] = endpoint.clusterId;
+    if (request.body) {
+      headers["Content-Type"] = "application/json";
+      headers["Content-Length"] = request.body.length;
+    }
+
+    const { host, port, prefix } = endpoint;
+    const options = { host, port, method: request.method, path: prefix + request.path, headers };
+    if (!endpoint.isTls) return http.request({ ...options, agent: this.#http });
+
+    const secureOptions = { ...options, agent: this.#https, secureContext: this.#secureContext() };
+    return https.request(secureOptions);
+  }
+
+  close(): void {
+    this.isClosed = true;
+    this.#http.destroy();
+    this.#https.destroy();
+  }
+}

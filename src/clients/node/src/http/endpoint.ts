@@ -1,0 +1,65 @@
+const DEFAULT_PORT = 7070;
+const AVOID_MS = 5000;
+
+/** The address of a node or a load balancer, and what the client knows about its health. */
+export class Endpoint {
+  /** The address in a normal form, which has a port and no final slash. */
+  readonly url: string;
+  readonly isTls: boolean;
+  /** A name or an IP address, without brackets. */
+  readonly host: string;
+  readonly port: number;
+  /** The path before every route. */
+  readonly prefix: string;
+  /** Whether the address may get calls. A discovered address must first show the id of its cluster. */
+  isTrusted: boolean;
+  /** When the latest reason to avoid the address occurred. */
+  failedAt = -Infinity;
+  #avoidUntil = 0;
+
+  /** A discovered address has a `clusterId`, which is the id that it must show. */
+  constructor(text: string, readonly clusterId?: string) {
+    const hasScheme = text.includes("://");
+    const full = hasScheme ? text : `http://${text}`;
+    if (/[@?#]/.test(text)) throw refuse(text, "no user, password, query or fragment; a token has its own option");
+    if (/\s/.test(text) || !URL.canParse(full)) throw refuse(text, "HOST, HOST:PORT or a URL with http or https");
+
+    const url = new URL(full);
+    if (url.protocol !== "http:" && url.protocol !== "https:") throw refuse(text, "the scheme http or https");
+
+    // `URL` drops the port 80, so the text shows whether a bare host has a port.
+    this.isTls = url.protocol === "https:";
+    const isBareHost = !hasScheme && !/^[^/]*:\d+(\/|$)/.test(text);
+    this.port = Number(url.port || (isBareHost ? DEFAULT_PORT : this.isTls ? 443 : 80));
+    this.host = url.hostname.replace(/^\[|\]$/g, "");
+    this.prefix = url.pathname.replace(/\/+$/, "");
+    this.url = `${url.protocol}//${url.hostname}:${this.port}${this.prefix}`;
+    this.isTrusted = clusterId === undefined;
+  }
+
+  get isAvoided(): boolean {
+    return performance.now() < this.#avoidUntil;
+  }
+
+  avoid(): void {
+    this.failedAt = performance.now();
+    this.#avoidUntil = this.failedAt + AVOID_MS;
+  }
+
+  stopAvoiding(): void {
+    this.#avoidUntil = 0;
+  }
+
+  /** Records a broken connection. Another process may listen at a discovered address afterwards. */
+  disconnected(): void {
+    this.avoid();
+    this.isTrusted = this.clusterId === undefined;
+  }
+}
+
+/** The error leaves out the parts of a URL that can contain credentials. */
+function refuse(text: string, expected: string): TypeError {
+  const withoutQuery = text.replace(/([?#]).*/s, "$1***");
+  const shown = /[?#].*@/s.test(text) ? "***" : withoutQuery.replace(/^(\w+:\/\/)?.*@/s, "$1***@");
+  return new TypeError(`invalid endpoint '${shown}': expected ${expected}`);
+}

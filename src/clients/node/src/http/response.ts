@@ -1,0 +1,79 @@
+// What a response means. The results of a batch have the same form as a response, so the rules apply to both.
+
+import type { IncomingHttpHeaders } from "node:http";
+import { type Outcome, ProblemError } from "../errors.js";
+import type { Endpoint } from "./endpoint.js";
+import type { EventStream } from "./events.js";
+
+/** A JSON object from the server, with the fields that the OpenAPI description lists. */
+export type Body = Record<string, any>;
+
+/** A response, or the result of one operation. `body` is empty unless it is a JSON object. */
+export interface Result {
+  status: number;
+  body: Body;
+  headers?: IncomingHttpHeaders;
+}
+
+export interface Response extends Result {
+  headers: IncomingHttpHeaders;
+  endpoint: Endpoint;
+  sentAt: number;
+  durationMs: number;
+  clusterTimeMs: number | undefined;
+  /** The open stream of a watch. */
+  events: EventStream | undefined;
+}
+
+const PROBLEM_PREFIX = "/problems/";
+const TRANSIENT_STATUSES = [408, 429, 500, 502, 503, 504];
+
+export function isSuccess({ status }: Result): boolean {
+  return status >= 200 && status < 300;
+}
+
+/** Returns whether every attempt of the call gets this result. */
+export function isStored({ headers, body }: Result): boolean {
+  return headers ? headers["x-quorate-stored"] === "true" : body.stored === true;
+}
+
+export function problemType({ body: { type } }: Result): string | undefined {
+  return typeof type === "string" && type.startsWith(PROBLEM_PREFIX) ? type.slice(PROBLEM_PREFIX.length) : undefined;
+}
+
+export function isTransient(status: number, type: string | undefined): boolean {
+  return TRANSIENT_STATUSES.includes(status) && type !== "origin-failed";
+}
+
+/** Returns the outcome of the one attempt that got this refusal. */
+export function outcomeOf(result: Result): Outcome {
+  const { outcome } = result.body;
+  if (problemType(result) && (outcome === "not_applied" || outcome === "unknown")) return outcome;
+  return result.status >= 300 && result.status < 500 ? "not_applied" : "unknown";
+}
+
+export function retryAfterMs({ headers, body }: Result): number | undefined {
+  if (typeof body.retry_after_ms === "number") return body.retry_after_ms;
+
+  const value = headers?.["retry-after"];
+  if (value === undefined) return undefined;
+  if (/^\d+$/.test(value)) return Number(value) * 1000;
+
+  // The response's own date makes the result independent of this host's clock.
+  const delayMs = Date.parse(value) - (Date.parse(headers?.date ?? "") || Date.now());
+  return Number.isNaN(delayMs) ? undefined : Math.max(0, delayMs);
+}
+
+/** The error never quotes another body than a problem, because the page of a proxy could repeat the token. */
+export function problemError(result: Result, outcome: Outcome | undefined): ProblemError {
+  const { status, body } = result;
+  const type = problemType(result);
+  const message = type ? `${type}: ${body.detail}` : `the endpoint responded with the HTTP status ${status}`;
+  const currentVersion = type && body.current_version != null ? BigInt(body.current_version) : undefined;
+  return new ProblemError(message, { type, status, outcome, currentVersion, retryAfterMs: retryAfterMs(result) });
+}
+
+/** Returns whether the error is a refusal of this type, after which no attempt can be applied. */
+export function isRefusal(error: unknown, type: string): boolean {
+  return error instanceof ProblemError && error.type === type && error.outcome !== "unknown";
+}

@@ -1,0 +1,60 @@
+import { readFileSync } from "node:fs";
+import tls from "node:tls";
+import type { ClientOptions } from "./types.js";
+
+/** The files in which Debian, Fedora, openSUSE, Alpine, macOS and the BSDs keep their CAs. */
+const SYSTEM_BUNDLES = [
+  "/etc/ssl/certs/ca-certificates.crt",
+  "/etc/pki/tls/certs/ca-bundle.crt",
+  "/etc/ssl/ca-bundle.pem",
+  "/etc/ssl/cert.pem",
+];
+
+/** Parsing the system's CAs takes tens of milliseconds, so the clients without TLS options share the result. */
+let defaultContext: tls.SecureContext | undefined;
+
+/** Checks the TLS options, and returns a function that provides their context. */
+export function secureContext({ ca, cert, key }: ClientOptions): () => tls.SecureContext {
+  if (ca === undefined && cert === undefined && key === undefined) {
+    return () => (defaultContext ??= tls.createSecureContext({ ca: systemCas() }));
+  }
+  if ((cert === undefined) !== (key === undefined)) {
+    throw new TypeError("invalid client certificate: expected both of the options cert and key");
+  }
+
+  const identity = cert === undefined ? {} : { cert: pem("cert", cert), key: pem("key", key) };
+  const context = tls.createSecureContext({ ca: ca === undefined ? systemCas() : pem("ca", ca), ...identity });
+  return () => context;
+}
+
+/** Node.js would take a file's name for an empty list of CAs. The error leaves out the value, which may be secret. */
+function pem(name: string, value: unknown): string {
+  const text = value instanceof Uint8Array ? Buffer.from(value).toString() : value;
+  if (typeof text === "string" && text.includes("-----BEGIN ")) return text;
+  throw new TypeError(`invalid ${name}: expected the contents of a PEM file, as readFileSync returns them`);
+}
+
+/** Node.js trusts only its bundled CAs and `NODE_EXTRA_CA_CERTS`. A list replaces both, so this one includes them. */
+function systemCas(): string[] {
+  const { SSL_CERT_FILE, NODE_EXTRA_CA_CERTS } = process.env;
+  // Node.js 22.15 and later can also read the stores of Windows and macOS.
+  const { getCACertificates } = tls as { getCACertificates?: (type: string) => string[] };
+
+  return [
+    ...tls.rootCertificates,
+    ...readFirst(NODE_EXTRA_CA_CERTS ? [NODE_EXTRA_CA_CERTS] : []),
+    ...readFirst(SSL_CERT_FILE ? [SSL_CERT_FILE] : SYSTEM_BUNDLES),
+    ...(getCACertificates?.("system") ?? []),
+  ];
+}
+
+function readFirst(paths: string[]): string[] {
+  for (const path of paths) {
+    try {
+      return [readFileSync(path, "utf8")];
+    } catch {
+      // Each system has only some of the files.
+    }
+  }
+  return [];
+}

@@ -1,0 +1,63 @@
+// How keys and values travel in paths, headers and JSON.
+
+import { isUtf8 } from "node:buffer";
+import { invalid } from "../options.js";
+import type { Body } from "./response.js";
+import type { Entry, Key, Value } from "./types.js";
+
+const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
+
+export function keyBytes(key: Key, name = "key"): Buffer {
+  if (typeof key === "string" || key instanceof Uint8Array) return Buffer.from(key);
+  throw invalid(name, key, "a string or a Uint8Array");
+}
+
+/** The HTTP API takes only text as a prefix. */
+export function prefixText(prefix: Key): string {
+  const bytes = keyBytes(prefix, "prefix");
+  if (!isUtf8(bytes)) throw invalid("prefix", prefix, "valid UTF-8");
+  return bytes.toString();
+}
+
+/** Encodes a segment of a path, or a value in a query. */
+export function percentEncode(text: Key): string {
+  const bytes = Buffer.from(text).toString("latin1");
+  const escape = (byte: string) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
+  return bytes.replace(/^\.\.?$/.test(bytes) ? /\./g : /[^\w.~-]/g, escape);
+}
+
+/** Proxies normalise paths, so only a key that survives that is in the path. Any other is in a header. */
+export function keyLocation(key: Buffer): { segment: string; headers: Record<string, string> } {
+  if (PATH_KEY.test(key.toString("latin1"))) return { segment: percentEncode(key), headers: {} };
+  return { segment: "", headers: { "X-Quorate-Key": key.toString("base64") } };
+}
+
+export function keyFields(key: Key): Body {
+  const bytes = keyBytes(key);
+  return isUtf8(bytes) ? { key: bytes.toString() } : { key_b64: bytes.toString("base64") };
+}
+
+export function keyOf(body: Body): string | Buffer {
+  return body.key ?? Buffer.from(body.key_b64, "base64");
+}
+
+export function valueFields(value: unknown): Body {
+  if (value instanceof Uint8Array) return { value_b64: Buffer.from(value).toString("base64") };
+
+  // JSON would drop these values, or store null in their place.
+  const isFinite = typeof value !== "number" || Number.isFinite(value);
+  if (!isFinite || value === undefined || typeof value === "function" || typeof value === "symbol") {
+    throw invalid("value", value, "a string, a Uint8Array or a value that JSON can represent");
+  }
+  return { value };
+}
+
+export function valueOf(body: Body): Value {
+  if (body.value_b64 !== undefined) return Buffer.from(body.value_b64, "base64");
+  return typeof body.value === "string" && body.content_type !== undefined ? Buffer.from(body.value) : body.value;
+}
+
+export function entryOf(body: Body): Entry {
+  const { version, expires_in_ms: expiresInMs = null, tags = [] } = body;
+  return { key: keyOf(body), value: valueOf(body), version: BigInt(version), expiresInMs, tags };
+}

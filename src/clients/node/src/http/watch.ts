@@ -1,0 +1,139 @@
+import { aborted, backoff, onAbort, throwIfAborted } from "../waiting.js";
+import { BACKOFF_FIRST_MS, type Limits } from "./call.js";
+import { bodyOf, type Dispatcher } from "./dispatcher.js";
+import type { Endpoint } from "./endpoint.js";
+import type { EventStream, ServerEvent } from "./events.js";
+import type { Watch, WatchEvent } from "./types.js";
+import { keyOf, valueOf } from "./values.js";
+
+const PROGRESS_MS = 500;
+/** A node is left when its `progress` events have been this far behind for this long. */
+const LAG_MAX_MS = 2000;
+
+type Stream = { events: EventStream; endpoint: Endpoint };
+
+/** A watch that resumes from its cursor at another node when its own fails. */
+export class ResumingWatch implements Watch {
+  readonly #dispatcher: Dispatcher;
+  readonly #prefix: string | undefined;
+  readonly #limits: Limits;
+  readonly #closed = new AbortController();
+  readonly #unsubscribe: () => void;
+  #cursor: string | undefined;
+  #stream: Stream | undefined;
+  #iterator: AsyncGenerator<WatchEvent, undefined> | undefined;
+
+  constructor(dispatcher: Dispatcher, prefix: string | undefined, after: string | undefined, limits: Limits) {
+    this.#dispatcher = dispatcher;
+    this.#prefix = prefix;
+    this.#cursor = after;
+    this.#limits = limits;
+    this.#unsubscribe = onAbort(limits.signal, () => this.close());
+  }
+
+  async open(): Promise<this> {
+    const { signal, deadline } = this.#limits;
+    try {
+      throwIfAborted(signal);
+      await this.#connect(deadline);
+      return this;
+    } catch (error) {
+      this.close();
+      throw signal?.aborted ? aborted(signal) : error;
+    }
+  }
+
+  close(): void {
+    this.#unsubscribe();
+    this.#closed.abort();
+    this.#stream?.events.close();
+  }
+
+  next(): Promise<IteratorResult<WatchEvent, undefined>> {
+    return (this.#iterator ??= this.#follow()).next();
+  }
+
+  async return(): Promise<IteratorResult<WatchEvent, undefined>> {
+    this.close();
+    return { done: true, value: undefined };
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async #connect(deadline: number): Promise<void> {
+    const query = { prefix: this.#prefix, after: this.#cursor, progress: `${PROGRESS_MS}ms` };
+    const message = { method: "GET", path: this.#dispatcher.path("watch"), query, progressMs: PROGRESS_MS } as const;
+    const reply = await this.#dispatcher.read(message, { ...this.#limits, deadline, signal: this.#closed.signal });
+    bodyOf(reply);
+
+    const { events, endpoint } = reply.response;
+    this.#stream = events && { events, endpoint };
+    if (this.#closed.signal.aborted) events?.close();
+  }
+
+  async *#follow(): AsyncGenerator<WatchEvent, undefined> {
+    const closed = this.#closed.signal;
+    try {
+      // The backoff grows only while streams break soon after they have opened.
+      for (let attempt = 0; this.#stream; attempt++) {
+        const startedAt = performance.now();
+        yield* this.#read(this.#stream);
+        if (closed.aborted) break;
+
+        this.#stream.events.close();
+        if (performance.now() - startedAt > LAG_MAX_MS) attempt = 0;
+        await backoff({ deadline: Infinity, attempt }, BACKOFF_FIRST_MS);
+        await this.#connect(Infinity);
+      }
+    } catch (error) {
+      if (!closed.aborted) throw error;
+    } finally {
+      this.close();
+    }
+    throwIfAborted(this.#limits.signal);
+  }
+
+  /** Yields the changes of one stream, until it breaks, ends or lags. */
+  async *#read({ events, endpoint }: Stream): AsyncGenerator<WatchEvent, void> {
+    let lagsSince: number | undefined;
+
+    for (;;) {
+      const event = await events.next().catch(() => undefined);
+      if (this.#closed.signal.aborted) return;
+      if (!event) return endpoint.disconnected();
+      if (event.type === "end") return endpoint.avoid();
+      this.#cursor = event.id ?? this.#cursor;
+
+      if (event.type === "progress") {
+        lagsSince = event.data.age_ms > LAG_MAX_MS ? (lagsSince ?? performance.now()) : undefined;
+        if (lagsSince !== undefined && performance.now() - lagsSince >= LAG_MAX_MS) return endpoint.avoid();
+      }
+
+      const change = changeOf(event, this.#cursor ?? "");
+      if (change) yield change;
+    }
+  }
+}
+
+function changeOf({ type, data }: ServerEvent, cursor: string): WatchEvent | undefined {
+  switch (type) {
+    case "put": {
+      const large = data.large === true;
+      return { type, cursor, key: keyOf(data), version: BigInt(data.version), value: valueOf(data), large };
+    }
+    case "delete":
+    case "expire":
+    case "evict":
+      return { type, cursor, key: keyOf(data), version: BigInt(data.version) };
+    case "invalidate": {
+      const version = data.version === undefined ? undefined : BigInt(data.version);
+      return { type, cursor, slots: data.slots, tag: data.tag, prefix: data.prefix, version };
+    }
+    case "reset":
+      return { type, cursor };
+    default:
+      return undefined;
+  }
+}

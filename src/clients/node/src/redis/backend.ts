@@ -1,0 +1,144 @@
+import { isUtf8 } from "node:buffer";
+import type { Backend, Claim, Fill, Lookup } from "../backend.js";
+import { ignore } from "../errors.js";
+import { parseJson, stringifyJson } from "../json.js";
+import { invalid, type Settings } from "../options.js";
+import type { Wait } from "../waiting.js";
+import type { Command, Transport } from "./transport.js";
+
+/** Converts the values of a `Cache` to bytes and back. A value for which `loads` throws counts as a miss. */
+export interface Serializer {
+  dumps(value: unknown): string | Uint8Array;
+  loads(data: Buffer): unknown;
+}
+
+/** The default serializer. It never throws on a read, because the text or bytes of an HTTP client are valid values. */
+export const json: Serializer = {
+  dumps: stringifyJson,
+  loads(data) {
+    if (!isUtf8(data)) return data;
+    try {
+      return parseJson(data.toString());
+    } catch {
+      return data.toString();
+    }
+  },
+};
+
+// The token is compared as text, because Lua's numbers are floats.
+const FENCED_SET = `
+local lock = redis.call('GET', KEYS[1])
+if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return 0 end
+redis.call('SET', KEYS[2], unpack(ARGV, 2))
+return 1`;
+
+/** An integer in a reply is a string if ioredis has the option `stringNumbers`. */
+type Integer = number | string;
+/** The reply to `CACHE.GET`. */
+type Reply = [data: Buffer | null, token: Integer | null];
+
+const tokenOf = ([, token]: Reply) => (Number(token) > 0 ? `${token}` : undefined);
+
+/** The commands of loads and locks. It adds the client's `keyPrefix` to keys and lock names. */
+export class RedisBackend implements Backend {
+  constructor(
+    private readonly transport: Transport,
+    private readonly prefix: string,
+    private readonly serializer: Serializer,
+  ) {}
+
+  encode(value: unknown): Buffer {
+    const data = this.serializer.dumps(value);
+    if (typeof data === "string" || data instanceof Uint8Array) return Buffer.from(data);
+    throw invalid("result of the serializer", data, "a string or bytes; cache only values that it supports");
+  }
+
+  decode(data: Buffer): unknown {
+    return this.serializer.loads(data);
+  }
+
+  hasOutage(): boolean {
+    return this.transport.breaker.isOpen();
+  }
+
+  async read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup | undefined> {
+    const name = this.prefix + key;
+    const command: Command = ["CACHE.GET", name, "FILL", `${leaseMs}`];
+    if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
+    const onLate = (reply: Reply) => tokenOf(reply) && this.releaseLease(key, `${reply[1]}`).catch(ignore);
+
+    for (let hasDiscarded = false; ; hasDiscarded = true) {
+      const reply = await this.transport.send(name, command, onLate, hasDiscarded ? undefined : wait);
+      const [data, token] = [reply[0], tokenOf(reply)];
+      if (data === null) return { found: reply[1] === null || token ? undefined : { value: null }, token };
+
+      try {
+        return { found: { value: this.decode(data) }, token };
+      } catch (error) {
+        const warning = `the value of "${key}" cannot be deserialized, so it counts as a miss: ${error}`;
+        process.emitWarning(warning, "Quorate");
+      }
+      if (token) return { found: undefined, token };
+
+      // Another program may keep writing such values, so the second one is left alone.
+      if (hasDiscarded) return undefined;
+      await this.#send("DELEX", key, "IFEQ", data).catch(ignore);
+    }
+  }
+
+  async renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
+    return Number(await this.#send("CACHE.RENEW", key, token, `${leaseMs}`)) !== 0;
+  }
+
+  releaseLease(key: string, token: string): Promise<unknown> {
+    return this.#send("CACHE.RELEASE", key, token);
+  }
+
+  async fill(key: string, token: string, { data, ttlMs, tags }: Fill): Promise<boolean> {
+    const args = ttlMs === undefined ? ["FILL", token] : ["PX", `${ttlMs}`, "FILL", token];
+    if (tags.length > 0) args.push("TAGS", `${tags.length}`, ...tags);
+
+    const reply = data ? this.#send("CACHE.SET", key, data, ...args) : this.#send("CACHE.ABSENT", key, ...args);
+    return (await reply) !== null;
+  }
+
+  async acquireLock(claim: Claim, wait?: Wait): Promise<bigint | null> {
+    const name = this.prefix + claim.name;
+    // The client may send a command long after its timeout, which would acquire the lock again after the release.
+    const onLate = (fence: Integer | null) => {
+      if (fence !== null && claim.ended.aborted) this.releaseLock(claim).catch(ignore);
+    };
+
+    const fence = await this.transport.send(name, ["LOCK.ACQUIRE", name, claim.owner, `${claim.ttlMs}`], onLate, wait);
+    return fence === null ? null : BigInt(fence);
+  }
+
+  renewLock(claim: Claim): Promise<bigint | null> {
+    return this.acquireLock(claim);
+  }
+
+  async releaseLock({ name, owner }: Claim): Promise<boolean> {
+    return Number(await this.#send("LOCK.RELEASE", name, owner)) !== 0;
+  }
+
+  /** Stores a value atomically with a check of the lock. Returns whether the lock still had this fencing token. */
+  async setFenced(lock: string, fence: bigint, key: string, data: Buffer, ttlMs: number | undefined): Promise<boolean> {
+    const name = this.prefix + key;
+    const expiry = ttlMs === undefined ? ["KEEPTTL"] : ["PX", `${ttlMs}`];
+    const command: Command = ["EVAL", FENCED_SET, "2", `lock:${this.prefix}${lock}`, name, `${fence}`, data, ...expiry];
+    return Number(await this.transport.send(name, command)) === 1;
+  }
+
+  async invalidate(tags: string[]): Promise<void> {
+    await this.transport.send(undefined, ["CACHE.INVALIDATE", "TAG", ...tags]);
+  }
+
+  async delete(key: string): Promise<void> {
+    await this.#send("DEL", key);
+  }
+
+  async #send(command: string, key: string, ...args: (string | Buffer)[]): Promise<unknown> {
+    const name = this.prefix + key;
+    return this.transport.send(name, [command, name, ...args]);
+  }
+}

@@ -1,0 +1,106 @@
+// The rules of the HTTP client that need no connection.
+
+import assert from "node:assert/strict";
+import { createRequire } from "node:module";
+import { dirname, join } from "node:path";
+import test from "node:test";
+import { inspect } from "node:util";
+import * as imported from "quorate";
+
+const require = createRequire(import.meta.url);
+const internal = (name) => require(join(dirname(require.resolve("quorate")), name));
+const { parseJson, stringifyJson } = internal("json.js");
+const { HedgeBudget } = internal("http/budget.js");
+const { Endpoint } = internal("http/endpoint.js");
+const { slotOf } = internal("http/slot.js");
+const { keyLocation } = internal("http/values.js");
+
+test("import has every export of require, as the same object", () => {
+  const required = require("quorate");
+  assert.ok(required.Client && required.ProblemError);
+  for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);
+});
+
+test("a bare host means port 7070, and a URL means the port of its scheme", () => {
+  const urls = {
+    node1: "http://node1:7070",
+    "node1:80": "http://node1:80",
+    "[::1]": "http://[::1]:7070",
+    "[::1]:7071": "http://[::1]:7071",
+    "http://node1": "http://node1:80",
+    "https://cache.example.com/quorate/": "https://cache.example.com:443/quorate",
+  };
+  for (const [text, url] of Object.entries(urls)) assert.equal(new Endpoint(text).url, url);
+});
+
+test("an invalid option is refused without showing a secret", () => {
+  const endpoints = ["http://u:secret@a", "secret@a", "http://u:secret#@a", "a?t=secret", "a#secret", "ftp://a", ""];
+  const options = [...endpoints.map((text) => ({ endpoints: text })), "http://ann:secret@a", { token: "secret\n" }];
+
+  for (const option of [...options, { endpoints: [] }, { cert: "secret", key: "secret" }, { tokens: "secret" }]) {
+    assert.throws(
+      () => new imported.Client(option),
+      (error) => error instanceof TypeError && /^invalid/.test(error.message) && !inspect(error).includes("secret"),
+    );
+  }
+});
+
+test("only a key that no proxy changes travels in the path", () => {
+  assert.deepEqual(keyLocation(Buffer.from("a b%?...")), { segment: "a%20b%25%3F...", headers: {} });
+  assert.equal(keyLocation(Buffer.alloc(1024, "k")).segment.length, 1024);
+
+  for (const key of ["", ".", "..", "a/b", "a\n", "é", "k".repeat(1025)].map((text) => Buffer.from(text))) {
+    assert.deepEqual(keyLocation(key), { segment: "", headers: { "X-Quorate-Key": key.toString("base64") } });
+  }
+});
+
+test("slots are those of Redis Cluster", () => {
+  const slot = (key) => slotOf(Buffer.from(key));
+  assert.deepEqual(["123456789", "foo", "a{foo}{b}", "}{foo}"].map(slot), [0x31c3, 12182, 12182, 12182]);
+  assert.notEqual(slot("{}{foo}"), slot("foo"));
+});
+
+test("integers keep their digits in JSON, and nothing else becomes a bigint", () => {
+  const text =
+    String.raw`[9007199254740991,9007199254740993,-18446744073709551616,"\"9007199254740993\\",0.1234567890123456]`;
+  const value = [2 ** 53 - 1, 2n ** 53n + 1n, -(2n ** 64n), '"9007199254740993\\', 0.1234567890123456];
+  assert.deepEqual(parseJson(text), value);
+  assert.equal(stringifyJson(value), text);
+
+  assert.deepEqual(Object.entries(parseJson('{"__proto__":9007199254740993}')), [["__proto__", 2n ** 53n + 1n]]);
+  assert.throws(() => parseJson("{9007199254740993:1}"), SyntaxError);
+});
+
+function hedgeAll(budget) {
+  let hedges = 0;
+  while (budget.tryHedge()) hedges++;
+  return hedges;
+}
+
+test("the budget allows a burst for the calls in flight, and then a tenth of the calls", () => {
+  const budget = new HedgeBudget(300);
+  for (let call = 0; call < 50; call++) budget.callStarted();
+  assert.equal(hedgeAll(budget), 60);
+
+  let hedges = 0;
+  for (let call = 0; call < 1000; call++) {
+    budget.callEnded();
+    budget.callStarted();
+    hedges += hedgeAll(budget);
+  }
+  assert.equal(hedges, 100);
+
+  budget.refund(3);
+  assert.equal(hedgeAll(budget), 3);
+  assert.deepEqual([0, 299, 300].map((now) => budget.tryOverdraft(now)), [true, false, true]);
+});
+
+test("the burst forgets earlier calls when the debt is paid", () => {
+  const budget = new HedgeBudget(300);
+  for (let call = 0; call < 50; call++) budget.callStarted();
+  budget.tryHedge();
+  for (let call = 0; call < 49; call++) budget.callEnded();
+
+  budget.clear();
+  assert.equal(hedgeAll(budget), 11);
+});
