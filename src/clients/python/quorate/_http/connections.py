@@ -11,6 +11,7 @@ from yarl import URL
 from .endpoints import Endpoint
 from .event_stream import EventStream
 from .messages import Fault, Kind, NoResponse, Request, Response
+from .options import Token
 
 
 class _Lost(aiohttp.ClientError):
@@ -29,7 +30,7 @@ async def _prevent_retry(request: aiohttp.ClientRequest, send: aiohttp.ClientHan
 
 
 class Connections:
-    def __init__(self, token: str | None, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, token: Token | None, tls: ssl.SSLContext | None) -> None:
         self._token = token
         self._streams: set[EventStream] = set()
 
@@ -57,7 +58,7 @@ class Connections:
             fault, reason = Fault.LOST, str(error) or type(error).__name__
 
         if self._token:  # A server that is no node may have echoed the request.
-            reason = reason.replace(self._token, "<token>")
+            reason = reason.replace(self._token.secret, repr(self._token))
         return NoResponse(fault, f"{endpoint.url}: {reason}")
 
     async def _exchange(self, endpoint: Endpoint, request: Request[Any], on_bytes: Callable[[], None]) -> Response:
@@ -65,7 +66,7 @@ class Connections:
         if request.body is not None:
             headers["Content-Type"] = "application/json"
         if self._token and request.kind is not Kind.PROBE:
-            headers["Authorization"] = f"Bearer {self._token}"
+            headers["Authorization"] = f"Bearer {self._token.secret}"
         if endpoint.cluster_id is not None:
             headers["X-Quorate-Cluster-Id"] = endpoint.cluster_id
 

@@ -34,6 +34,20 @@ class ClientOptions(LoadOptions, total=False):
     """Whether to learn the other nodes, and to route by key. It is off by default."""
 
 
+class Token:
+    """Hides the secret from tools that print attributes or local variables, such as debuggers and error reporters."""
+
+    __slots__ = ("secret",)
+
+    def __init__(self, secret: str) -> None:
+        if not isinstance(secret, str) or not _TOKEN.fullmatch(secret):
+            raise ValueError("invalid token: expected a str of printable ASCII without spaces or a line break")
+        self.secret = secret
+
+    def __repr__(self) -> str:
+        return "<token>"
+
+
 class HttpOptions:
     """The validated options. Times are in seconds."""
 
@@ -51,10 +65,7 @@ class HttpOptions:
             raise ValueError(f"invalid namespace {self.namespace!r}: expected a name")
         self.namespace_segment = quote(self.namespace, safe="")
 
-        self.token = options.get("token")
-        if self.token is not None and not (isinstance(self.token, str) and _TOKEN.fullmatch(self.token)):
-            raise ValueError("invalid token: expected a str of printable ASCII without spaces or a line break")
-
+        self.token = None if (secret := options.get("token")) is None else Token(secret)
         self.timeout = milliseconds("timeout", options.get("timeout", 5)) / 1000
         self.hedge_delay = milliseconds("hedge_delay", options.get("hedge_delay", 0.3)) / 1000
         self.discovery = options.get("discovery", False)
