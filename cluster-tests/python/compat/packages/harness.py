@@ -29,6 +29,8 @@ REPLY_BYTES_MAX = 64 << 20
 # These match HTTP, RESP2 and RESP3.
 REQUEST = re.compile(rb"(?i)CACHE\.GET| HTTP/1\.1\r\n")
 MISS_WITHOUT_LEASE = re.compile(rb"\*2\r\n(?:\$-1\r\n|_\r\n){2}|HTTP/1\.1 404")
+# An HTTP client reads a key plainly before it requests the lease. Only the second miss shows that the caller waits.
+PLAIN_READ = re.compile(rb"GET /v1/kv/(?!\S*[?&]fill=)")
 
 request_ids = itertools.count(1)
 scenario_ids = itertools.count(1)
@@ -88,8 +90,11 @@ class Proxy:
 
     async def serve(self, client_reader, client):
         node_reader, node = await asyncio.open_connection(HOST, self.target)
+        is_plain_read = False
 
         def on_request(data):
+            nonlocal is_plain_read
+            is_plain_read = PLAIN_READ.match(data)
             self.requests += len(REQUEST.findall(data))
             self.sent += data
             if self.delay_next_reply:
@@ -98,7 +103,8 @@ class Proxy:
             node.write(data)
 
         def on_reply(data):
-            self.misses += len(MISS_WITHOUT_LEASE.findall(data))
+            if not is_plain_read:
+                self.misses += len(MISS_WITHOUT_LEASE.findall(data))
             if client in self.delayed:
                 self.delayed[client] += data
             else:

@@ -87,9 +87,9 @@ class Run(contextlib.AsyncExitStack):
             drivers[client] = await scenario.driver(**settings, timeout_ms=timeout_ms, hedge_delay_ms=None)
         return drivers
 
-    async def start_workload(self, drivers):
+    async def start_workload(self, drivers, shares_accounts=False):
         slots = (await asyncio.to_thread(self.victim.api, "GET", "/v1/cluster"))["slots"]
-        workload = Workload(drivers, slots)
+        workload = Workload(drivers, slots, shares_accounts)
         self.callback(workload.cancel)
         await workload.start()
         await workload.progress(ITERATIONS)
@@ -142,23 +142,30 @@ async def restart(run, meanwhile):
     await meanwhile()
 
 
+async def work_through(run, fault, role, deployment="plain", shares_accounts=False):
+    await run.deploy(deployment, can_partition=fault is partition)
+    drivers = await run.start_drivers()
+    await run.lead_all_groups(run.cluster.node(1 if role == "leader" else 2))
+    workload = await run.start_workload(drivers, shares_accounts)
+
+    workload.longest_wait.clear()
+    await fault(run, lambda: workload.progress(ITERATIONS))
+    await asyncio.to_thread(run.victim.await_ready)
+    await workload.progress(ITERATIONS)
+    await run.finish(workload, f"{fault.__name__} of a {role} ({deployment}{', contended' if shares_accounts else ''})")
+
+
 @pytest.mark.parametrize("fault", [kill, pause, partition, restart])
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("deployment", ["plain", "tls", "nginx"])
 def test_fault_is_invisible(execute, deployment, role, fault):
-    async def scenario(run):
-        await run.deploy(deployment, can_partition=fault is partition)
-        drivers = await run.start_drivers()
-        await run.lead_all_groups(run.cluster.node(1 if role == "leader" else 2))
-        workload = await run.start_workload(drivers)
+    execute(lambda run: work_through(run, fault, role, deployment))
 
-        workload.longest_wait.clear()
-        await fault(run, lambda: workload.progress(ITERATIONS))
-        await asyncio.to_thread(run.victim.await_ready)
-        await workload.progress(ITERATIONS)
-        await run.finish(workload, f"{fault.__name__} of a {role} ({deployment})")
 
-    execute(scenario)
+@pytest.mark.parametrize("fault", [kill, pause])
+def test_fault_is_invisible_to_transactions_on_the_same_keys(execute, fault):
+    """Transactions that wait for each other are silent, so their hedges and cancelled attempts join the contention."""
+    execute(lambda run: work_through(run, fault, "leader", shares_accounts=True))
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

@@ -188,14 +188,9 @@ async def test_versions_and_fencing_tokens_keep_all_their_digits(s):
     lock = a.lock("job", ttl_ms=3 * SHORT_MS)
     await lock
     await a.send("lock_set", handle=lock.id, key=s.key, value="fenced")
-    equal(
-        [
-            attempt.headers["x-quorate-fence"]
-            for attempt in endpoint.attempts
-            if "/kv/" in attempt.path or "/raw/" in attempt.path
-        ],
-        [f"job={large}"],
-    )
+    [fenced] = [attempt for attempt in endpoint.attempts if "/locks/" not in attempt.path]
+    equal(fenced.headers["x-quorate-fence"], f"job={large}")
+
     await until(lambda: len(endpoint.attempts) > 2, "a renewal")
     renewal = [attempt for attempt in endpoint.attempts if "/locks/" in attempt.path][1]
     equal(json.loads(renewal.body).get("fence"), large, "the fencing token of the renewal")
@@ -443,14 +438,17 @@ async def test_empty_budget_fails_no_call(s):
 
 @for_each_http_client
 async def test_wait_for_a_lock_is_not_silence(s):
-    endpoint = await s.endpoint(in_order(stay_silent, forward))
+    # A client may first try without a wait.
+    busy, waiting = in_order(problem(423, "locked", stored=True)), in_order(stay_silent, forward)
+    endpoint = await s.endpoint(lambda request: (waiting if "wait" in request.query else busy)(request))
     a = await s.client(endpoint, hedge_delay_ms=HEDGE_MS)
     start = time.monotonic()
     await a.lock(s.name("job"), wait_ms=30_000)
 
-    wait_ms = milliseconds(endpoint.attempts[0].query["wait"])
+    first, hedge, *_ = [attempt for attempt in endpoint.attempts if "wait" in attempt.query]
+    wait_ms = milliseconds(first.query["wait"])
     assert 0 < wait_ms <= 1_000, f"one call waits for {wait_ms} ms"
-    expect_not_before(endpoint.attempts[1], start, (wait_ms + HEDGE_MS) / 1000)
+    expect_not_before(hedge, start, (wait_ms + HEDGE_MS) / 1000)
 
 
 @for_each_http_client
@@ -677,7 +675,9 @@ async def test_watch_leaves_a_node_that_ends_or_lags_and_reports_a_reset(s):
 
     events = await a.send("watch_next", handle=watch.id, count=2)
     equal(([event["type"] for event in events], events[0]["version"]), (["put", "reset"], str(2**64 - 1)))
-    equal([endpoint.attempts[0].headers.get("last-event-id") for endpoint in endpoints], [None, "c2", "c3"])
+    openings = [endpoint.attempts[0] for endpoint in endpoints]
+    cursors = [request.headers.get("last-event-id", request.query.get("after")) for request in openings]
+    equal(cursors, [None, "c2", "c3"], "the cursors")
 
 
 # Leaks

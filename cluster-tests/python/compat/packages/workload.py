@@ -1,4 +1,4 @@
-"""Increments, compare-and-swaps and cross-group transactions that all clients make on the same keys, and their checks."""
+"""Increments, compare-and-swaps and cross-group transactions that all clients make at once, and their checks."""
 
 import asyncio
 import binascii
@@ -16,9 +16,9 @@ COUNTER, REGISTER = "counter", "register"
 PAUSE_SECONDS = 0.05
 
 
-def keys_in_two_groups(slots):
+def keys_in_two_groups(prefix, slots):
     """Returns two keys in different groups, unless the cluster has only one."""
-    keys = [f"account-{index}" for index in range(100)]
+    keys = [f"{prefix}-{index}" for index in range(100)]
 
     def group_of(key):
         slot = binascii.crc_hqx(key.encode(), 0) % 16_384
@@ -32,11 +32,13 @@ class Workload:
 
     A transaction increments two accounts, which must therefore be equal in its result. The history has each account
     as a counter of its own. If they are linearizable and always equal, the transactions are strictly serializable.
+
+    All clients use the same counter and register. They use the same accounts only with `shares_accounts`.
     """
 
-    def __init__(self, drivers, slots):
+    def __init__(self, drivers, slots, shares_accounts):
         self.drivers = drivers
-        self.accounts = keys_in_two_groups(slots)
+        self.accounts = {name: keys_in_two_groups("shared" if shares_accounts else name, slots) for name in drivers}
         self.history = []
         self.writes = collections.Counter()
         self.calls = collections.Counter()
@@ -76,7 +78,11 @@ class Workload:
                     worker.result()
             return all(self.iterations[worker] >= goal for worker, goal in goals.items())
 
-        await until(has_progressed, f"{iterations} more iterations of every worker")
+        try:
+            await until(has_progressed, f"{iterations} more iterations of every worker")
+        except AssertionError as error:
+            error.add_note(self.report())
+            raise
 
     async def stop(self):
         self.is_stopping = True
@@ -126,11 +132,11 @@ class Workload:
         self.writes[REGISTER] += bool(result)
 
     async def transact(self, client, driver):
-        operations = [{"op": "incr", "key": key, "by": "1"} for key in self.accounts]
+        operations = [{"op": "incr", "key": key, "by": "1"} for key in self.accounts[client]]
         span, result = await self.call(client, driver, "kv_txn", compare=[], then=operations, **{"else": []})
         first, second = result["results"]
         assert result["succeeded"] and "ok" in first and first == second, f"a transaction is not atomic: {result}"
-        for key in self.accounts:
+        for key in self.accounts[client]:
             self.record(span, key, "incr", {"by": 1}, written(value=first["ok"]))
             self.writes[key] += 1
 
