@@ -195,7 +195,7 @@ async fn near_cache_sees_writes_of_other_clients() {
 async fn near_cache_respects_max_age_without_a_leader() {
     let mut cluster = Cluster::of_with(3, default_request_timeout).await;
     let only = vec![format!("http://{}", cluster.servers[0].http)];
-    let client = Client::from_parts(Arc::new(only), Arc::new(HttpPeers::new(None)));
+    let client = Client::from_parts(only, Arc::new(HttpPeers::new(None)));
     client.put("k", "old").await.unwrap();
     let options = NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() };
     let cache = NearCache::new(client, options);

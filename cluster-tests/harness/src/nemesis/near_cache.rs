@@ -44,8 +44,7 @@ impl NearReader {
         let mut endpoints: Vec<String> =
             nodes.iter().map(|(_, address)| format!("http://{address}")).collect();
         endpoints.rotate_left(index);
-        let client =
-            Client::from_parts(Arc::new(endpoints), Arc::new(HttpPeers::new(None))).timeout(RESPONSE_TIMEOUT);
+        let client = Client::from_parts(endpoints, Arc::new(HttpPeers::new(None))).timeout(RESPONSE_TIMEOUT);
         let options = NearCacheOptions { max_age: AGE_MAX, ..NearCacheOptions::default() };
         let node = nodes[index].0;
         let cache = NearCache::new(client, options);

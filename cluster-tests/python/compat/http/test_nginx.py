@@ -8,8 +8,10 @@ from urllib.parse import urljoin, urlsplit
 
 import pytest
 
+from support import HOST
 from support.cluster import Cluster
 from support.nginx import NAME, Nginx
+from support.processes import run
 
 OPTIONS = {"groups": 1, "flags": ["--allowed-hosts", NAME]}
 pytestmark = pytest.mark.cluster(**OPTIONS)
@@ -78,6 +80,15 @@ def test_console_works_under_a_path_prefix(testbed, cluster):
         assert nginx.request("PUT", "/v1/raw/default/browser", "1", headers={"Origin": origin}).status == status
     started = nginx.request("POST", "/v1/cluster/verify")
     assert nginx.request("GET", resolve("/", started.getheader("Location"))).status == 200
+
+
+def test_command_line_works_under_a_path_prefix_with_the_systems_cas(testbed, cluster):
+    nginx = Nginx(testbed, cluster, "book")
+    command = [cluster.binary, "--endpoint", f"https://{HOST}:{nginx.port}{nginx.prefix}/"]
+    assert "--ca-file" in run(*command, "get", "a/../b", status=5).stderr
+
+    run(*command, "--ca-file", nginx.ca_file, "set", "a/../b", "Ann")
+    assert run(*command, "get", "a/../b", env={"SSL_CERT_FILE": str(nginx.ca_file)}).stdout == "Ann\n"
 
 
 def test_nodes_keep_idle_connections_longer_than_nginx(testbed, cluster):

@@ -33,7 +33,7 @@ impl NodeNearCache {
         }
         let cache = self.0.get_or_init(|| {
             let node = Arc::new(NodeInProcess::new(node.clone()));
-            let client = Client::from_parts(Arc::new(vec!["http://node".to_owned()]), node);
+            let client = Client::from_parts(vec!["http://node".to_owned()], node);
             NearCache::new(
                 client,
                 NearCacheOptions { max_age: AGE_MAX, max_bytes: 1 << 20, ..NearCacheOptions::default() },

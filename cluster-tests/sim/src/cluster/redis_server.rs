@@ -34,9 +34,6 @@ impl Server {
 
     /// Returns a client of the node's HTTP API.
     pub(crate) fn http_client(&self) -> Client {
-        Client::from_parts(
-            Arc::new(vec!["http://node".to_owned()]),
-            Arc::new(NodeInProcess::new(self.node.clone())),
-        )
+        Client::from_parts(vec!["http://node".to_owned()], Arc::new(NodeInProcess::new(self.node.clone())))
     }
 }

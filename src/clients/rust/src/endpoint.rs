@@ -1,5 +1,7 @@
 //! Parses the addresses of a node's HTTP API, as users write them.
 
+use hyper::Uri;
+use hyper::http::uri::Authority;
 use quorate_primitives::redact::redact_url;
 
 /// The address where a node listens by default.
@@ -11,24 +13,45 @@ const PORT_DEFAULT: u16 = 7070;
 #[error("`{0}` is not an endpoint like http://127.0.0.1:7070 or node-1:7070")]
 pub struct EndpointError(String);
 
-/// Converts `http://HOST[:PORT]`, `HOST:PORT` or `HOST` to `http://HOST:PORT`. `https://` stays.
+/// Converts an address to `SCHEME://HOST:PORT[/PREFIX]`. Without a scheme, it means `http` and port 7070.
+/// With `http://` or `https://`, the default port is 80 or 443. A path is a prefix of every route.
 ///
 /// # Errors
-/// If the text has no host, an invalid port, another scheme, credentials or a path.
+/// If the text has no host, an invalid port, another scheme, credentials, a query or a fragment.
 pub fn parse(text: &str) -> Result<String, EndpointError> {
     let text = text.trim();
-    let (scheme, authority) = match text.strip_prefix("https://") {
-        Some(authority) => ("https", authority),
-        None => ("http", text.strip_prefix("http://").unwrap_or(text)),
-    };
-    let authority = authority.strip_suffix('/').unwrap_or(authority);
-    let wrong = || EndpointError(redact_url(text));
-    let parsed: hyper::http::uri::Authority = authority.parse().map_err(|_| wrong())?;
-    let bad_port = parsed.port().is_none() && has_port(authority);
-    if parsed.host().is_empty() || authority.contains('@') || bad_port || parsed.port_u16() == Some(0) {
+    let wrong = || EndpointError(redact(text));
+    if text.contains(['@', '?', '#']) {
         return Err(wrong());
     }
-    Ok(format!("{scheme}://{}:{}", parsed.host(), parsed.port_u16().unwrap_or(PORT_DEFAULT)))
+
+    let (scheme, port_default, rest) = match text.split_once("://") {
+        None => ("http", PORT_DEFAULT, text),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => ("http", 80, rest),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => ("https", 443, rest),
+        Some(_) => return Err(wrong()),
+    };
+
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let parsed: Authority = authority.parse().map_err(|_| wrong())?;
+    let has_bad_port = (parsed.port().is_none() && has_port(authority)) || parsed.port_u16() == Some(0);
+    if parsed.host().is_empty() || has_bad_port {
+        return Err(wrong());
+    }
+
+    let port = parsed.port_u16().unwrap_or(port_default);
+    let url = format!("{scheme}://{}:{port}{}", parsed.host(), path.trim_end_matches('/'));
+    url.parse::<Uri>().map_err(|_| wrong())?;
+    Ok(url)
+}
+
+/// Masks the parts of an address that may contain credentials.
+pub(crate) fn redact(text: &str) -> String {
+    let text = redact_url(text);
+    match text.find(['?', '#']) {
+        Some(mark) => format!("{}***", &text[..=mark]),
+        None => text,
+    }
 }
 
 fn has_port(authority: &str) -> bool {
@@ -49,7 +72,9 @@ mod tests {
             ("node-1", "http://node-1:7070"),
             ("[::1]:7070", "http://[::1]:7070"),
             ("[::1]", "http://[::1]:7070"),
-            ("https://node-1", "https://node-1:7070"),
+            ("http://node-1", "http://node-1:80"),
+            ("https://node-1", "https://node-1:443"),
+            ("https://cache.example.com/quorate/", "https://cache.example.com:443/quorate"),
             ("https://10.0.0.1:1/", "https://10.0.0.1:1"),
         ];
         for (text, endpoint) in good {
@@ -67,7 +92,9 @@ mod tests {
             "a:0",
             "a:70000",
             "a:",
-            "http://a:1/v1",
+            "http://a:1/v1?x",
+            "http://a#x",
+            "http://a/b c",
             "u@a:1",
             ":7070",
             "a b",

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{ClientError, OwnedLock, millis};
+use crate::{ClientError, OwnedLock, millis, to_json};
 
 /// The value of a key.
 #[derive(Debug, Clone)]
@@ -42,8 +42,20 @@ impl EntryValue {
         }
     }
 
-    pub(crate) fn into_bytes(self) -> Bytes {
-        if let Self::Bytes(bytes) = self { bytes } else { Bytes::copy_from_slice(self.bytes()) }
+    /// Returns the bytes that a serializer gets. For one that reads JSON, text is quoted as a JSON string.
+    pub(crate) fn into_serialized(self, is_json: bool) -> Bytes {
+        match self {
+            Self::Text(text) if is_json => serde_json::Value::String(text).to_string().into(),
+            Self::Text(text) => text.into(),
+            Self::Json(json) => Bytes::copy_from_slice(json.get().as_bytes()),
+            Self::Bytes(bytes) => bytes,
+        }
+    }
+
+    /// Returns the value that a serializer's output is stored as.
+    pub(crate) fn from_serialized(bytes: Bytes, is_json: bool) -> Self {
+        let json = if is_json { serde_json::from_slice(&bytes).ok() } else { None };
+        json.map_or(Self::Bytes(bytes), Self::Json)
     }
 
     /// Deserialises the value as JSON.
@@ -96,9 +108,10 @@ pub struct FetchedEntry {
 }
 
 /// The JSON form of an entry.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Deserialize)]
 pub(crate) struct ReceivedEntry {
+    key: Option<String>,
+    key_b64: Option<String>,
     value: Option<Box<RawValue>>,
     value_b64: Option<Box<RawValue>>,
     content_type: Option<String>,
@@ -124,6 +137,11 @@ impl FetchedEntry {
 impl ReceivedEntry {
     pub(crate) fn has_value(&self) -> bool {
         self.created_ms.is_some()
+    }
+
+    pub(crate) fn key_and_entry(mut self) -> Result<(Bytes, FetchedEntry), ClientError> {
+        let key = decode_key(self.key.take(), self.key_b64.take());
+        Ok((key.ok_or_else(|| invalid_entry("it has no key"))?, self.entry()?))
     }
 
     pub(crate) fn entry(self) -> Result<FetchedEntry, ClientError> {
@@ -165,9 +183,11 @@ pub struct Put {
     pub(crate) value: EntryValue,
     content_type: Option<String>,
     expires_in: Option<Duration>,
+    keep_ttl: bool,
     tags: Vec<String>,
     pub(crate) if_version: Option<u64>,
     pub(crate) if_absent: bool,
+    pub(crate) if_present: bool,
     pub(crate) fence: Option<String>,
 }
 
@@ -178,9 +198,11 @@ impl Put {
             value: value.into(),
             content_type: None,
             expires_in: None,
+            keep_ttl: false,
             tags: Vec::new(),
             if_version: None,
             if_absent: false,
+            if_present: false,
             fence: None,
         }
     }
@@ -203,6 +225,11 @@ impl Put {
         Self { expires_in: Some(time), ..self }
     }
 
+    /// Keeps the TTL of an existing key. It cannot be combined with [`Self::expires_in`].
+    pub fn keep_ttl(self) -> Self {
+        Self { keep_ttl: true, ..self }
+    }
+
     /// Tags the value. Invalidating any of these tags removes it.
     pub fn tags<T: Into<String>>(self, tags: impl IntoIterator<Item = T>) -> Self {
         Self { tags: tags.into_iter().map(Into::into).collect(), ..self }
@@ -218,6 +245,11 @@ impl Put {
         Self { if_absent: true, ..self }
     }
 
+    /// Sets the key only if it exists.
+    pub fn if_present(self) -> Self {
+        Self { if_present: true, ..self }
+    }
+
     /// Sets the key only if the caller still owns this lock, by sending its fencing token. Without
     /// [`Self::expires_in`], the key keeps its TTL.
     pub fn fenced_by(self, lock: &OwnedLock) -> Self {
@@ -225,37 +257,50 @@ impl Put {
     }
 
     pub(crate) fn body(&self) -> Result<String, ClientError> {
-        #[derive(Serialize)]
-        struct Body<'a> {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            value: Option<&'a RawValue>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            value_b64: Option<String>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            content_type: Option<&'a str>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            ttl_ms: Option<u64>,
-            #[serde(skip_serializing_if = "std::ops::Not::not")]
-            keep_ttl: bool,
-            #[serde(skip_serializing_if = "<[String]>::is_empty")]
-            tags: &'a [String],
+        // The node accepts a key that matches any `If-Match`, so `*` would override the version.
+        if self.if_present && self.if_version.is_some() {
+            return Err(ClientError::Invalid(
+                "`if_version` implies `if_present`; use only one of them".into(),
+            ));
         }
-        let invalid = |error: serde_json::Error| ClientError::Invalid(error.to_string());
-        let quoted;
-        let (value, value_b64) = match &self.value {
-            EntryValue::Text(text) => {
-                quoted = serde_json::value::to_raw_value(text).map_err(invalid)?;
-                (Some(&*quoted), None)
-            }
-            EntryValue::Json(json) => (Some(&**json), None),
-            EntryValue::Bytes(bytes) => (None, Some(BASE64.encode(bytes))),
+        to_json(&self.fields())
+    }
+
+    pub(crate) fn fields(&self) -> PutBody<'_> {
+        let value = match &self.value {
+            EntryValue::Text(text) => ValueField::Text(text),
+            EntryValue::Json(json) => ValueField::Json(json),
+            EntryValue::Bytes(bytes) => ValueField::Bytes(BASE64.encode(bytes)),
         };
         let ttl_ms = self.expires_in.map(millis);
-        let keep_ttl = self.fence.is_some() && ttl_ms.is_none();
-        let content_type = self.content_type.as_deref();
-        serde_json::to_string(&Body { value, value_b64, content_type, ttl_ms, keep_ttl, tags: &self.tags })
-            .map_err(invalid)
+        let keep_ttl = self.keep_ttl || (self.fence.is_some() && ttl_ms.is_none());
+        PutBody { value, content_type: self.content_type.as_deref(), ttl_ms, keep_ttl, tags: &self.tags }
     }
+}
+
+/// The JSON form of a write, without its key and conditions.
+#[derive(Serialize)]
+pub(crate) struct PutBody<'a> {
+    #[serde(flatten)]
+    value: ValueField<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keep_ttl: bool,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    tags: &'a [String],
+}
+
+#[derive(Serialize)]
+enum ValueField<'a> {
+    #[serde(rename = "value")]
+    Text(&'a str),
+    #[serde(rename = "value")]
+    Json(&'a RawValue),
+    #[serde(rename = "value_b64")]
+    Bytes(String),
 }
 
 impl<V: Into<EntryValue>> From<V> for Put {
@@ -301,7 +346,7 @@ mod tests {
 
     #[test]
     fn a_media_type_can_be_written_back() {
-        let read = FetchedEntry::parse(br#"{"value":"123","content_type":"text/csv"}"#).unwrap();
+        let read = FetchedEntry::parse(br#"{"value":"123","content_type":"text/csv","version":1}"#).unwrap();
         let put = Put::new(read.value).content_type(read.content_type.unwrap());
         assert_eq!(put.body().unwrap(), r#"{"value_b64":"MTIz","content_type":"text/csv"}"#);
     }

@@ -1,15 +1,19 @@
 //! Client errors, and whether a failed write may have been applied.
 
-use hyper::HeaderMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use hyper::{HeaderMap, header};
 use quorate_primitives::outcome::Outcome;
+use quorate_runtime::clock;
 use serde::Deserialize;
 
-use crate::{CACHE_STATUS, FILL};
+use crate::{ProblemType, headers, millis};
 
 /// The maximum number of characters kept from a non-JSON error body.
 const TEXT_MAX: usize = 200;
 
-/// Why a request failed.
+/// Why a call failed. [`Self::problem_type`] has the reason for a refusal, and [`Self::outcome`] says whether
+/// a write may have been applied.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
     /// The request, an address or an option is not valid. Nothing was sent.
@@ -25,7 +29,7 @@ pub enum ClientError {
         /// Whether the node's certificate was the reason.
         is_untrusted: bool,
     },
-    /// The request was sent, but no valid response arrived.
+    /// The request was sent, but no valid response arrived in time.
     #[error("{endpoint}: {detail}")]
     NoResponse {
         /// The node to which the request was sent.
@@ -57,6 +61,11 @@ pub struct ProblemDetails {
     pub outcome: Option<Outcome>,
     /// The key's current version, after a version mismatch.
     pub current_version: Option<u64>,
+    /// How many milliseconds the client should wait before it retries, from the body or from `Retry-After`.
+    pub retry_after_ms: Option<u64>,
+    /// The node that responded.
+    #[serde(skip)]
+    pub endpoint: String,
     /// The fill token, if this client was granted the fill lease for a missing key.
     #[serde(skip)]
     pub fill: Option<u64>,
@@ -76,21 +85,53 @@ impl ProblemDetails {
         Self { status, ..serde_json::from_slice(body).unwrap_or_else(of_text) }
     }
 
-    pub(crate) fn with_headers(self, headers: &HeaderMap) -> Self {
-        let status = headers.get(CACHE_STATUS).and_then(|status| status.to_str().ok());
-        let is_known_absent = status.is_some_and(|status| status.contains("absent"));
-        Self { fill: fill_token(headers), is_known_absent, ..self }
+    pub(crate) fn with_response(self, endpoint: &str, received: &HeaderMap) -> Self {
+        let cache_status: Option<String> = headers::parse(received, &headers::CACHE_STATUS);
+        Self {
+            endpoint: endpoint.to_owned(),
+            retry_after_ms: self.retry_after_ms.or_else(|| retry_after(received).map(millis)),
+            fill: headers::parse(received, &headers::FILL),
+            is_known_absent: cache_status.is_some_and(|status| status.contains("absent")),
+            ..self
+        }
     }
 
-    /// Returns the name of the problem, such as `no-leader`.
+    /// Returns the name of the problem, such as `no-leader`. It is empty if the response has no type.
     pub fn kind(&self) -> &str {
         self.r#type.rsplit('/').next().unwrap_or_default()
     }
+
+    /// Returns the reason for the refusal.
+    pub fn problem_type(&self) -> ProblemType {
+        ProblemType::from_name(self.kind())
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.retry_after_ms.map(Duration::from_millis)
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.status, 408 | 429 | 500 | 502 | 503 | 504)
+            && self.problem_type() != ProblemType::OriginFailed
+    }
+
+    /// Returns the outcome of the one attempt of a write that got this response. A proxy states none.
+    pub(crate) fn attempt_outcome(&self) -> Outcome {
+        let is_refused = (300..500).contains(&self.status);
+        self.outcome.unwrap_or(if is_refused { Outcome::NotApplied } else { Outcome::Unknown })
+    }
 }
 
-/// Returns the token of the fill lease that a response grants.
-pub(crate) fn fill_token(headers: &HeaderMap) -> Option<u64> {
-    headers.get(FILL)?.to_str().ok()?.parse().ok()
+/// Parses `Retry-After`. A date is compared with the response's `Date`, because the client's clock may be
+/// wrong.
+fn retry_after(received: &HeaderMap) -> Option<Duration> {
+    if let Some(seconds) = headers::parse(received, &header::RETRY_AFTER) {
+        return Some(Duration::from_secs(seconds));
+    }
+
+    let time = |name| httpdate::parse_http_date(received.get(name)?.to_str().ok()?).ok();
+    let now = time(header::DATE).unwrap_or_else(|| UNIX_EPOCH + Duration::from_millis(clock::wall_ms()));
+    time(header::RETRY_AFTER)?.duration_since(now).ok()
 }
 
 impl ClientError {
@@ -103,18 +144,28 @@ impl ClientError {
         }
     }
 
+    /// Returns the reason for a refusal, or `None` if the error is not a refusal.
+    pub fn problem_type(&self) -> Option<ProblemType> {
+        if let Self::Rejected(problem) = self { Some(problem.problem_type()) } else { None }
+    }
+
     /// Returns whether the condition of a conditional write was not met.
     pub fn is_version_mismatch(&self) -> bool {
-        matches!(self, Self::Rejected(problem) if problem.kind() == "version-mismatch")
+        self.problem_type() == Some(ProblemType::VersionMismatch)
     }
 
     /// Returns whether a fenced write was refused because its lock has expired or has a new owner.
     pub fn is_stale_fence(&self) -> bool {
-        matches!(self, Self::Rejected(problem) if problem.kind() == "stale-fence")
+        self.problem_type() == Some(ProblemType::StaleFence)
+    }
+
+    /// Returns whether the call was refused for this reason, and none of its attempts may have been applied.
+    pub(crate) fn is_definitely(&self, reason: ProblemType) -> bool {
+        self.problem_type() == Some(reason) && self.outcome() == Outcome::NotApplied
     }
 
     pub(crate) fn is_miss(&self) -> bool {
-        matches!(self, Self::Rejected(problem) if problem.kind() == "miss")
+        self.is_definitely(ProblemType::Miss)
     }
 
     /// Returns whether the cache cannot serve requests at present: it is unreachable, overloaded or full.
@@ -127,7 +178,45 @@ impl ClientError {
         match self {
             Self::Invalid(_) => false,
             Self::Unreachable { .. } | Self::NoResponse { .. } => true,
-            Self::Rejected(problem) => matches!(problem.status, 429 | 503 | 504),
+            Self::Rejected(problem) => problem.is_transient(),
+        }
+    }
+
+    /// Returns the wait that a refusal demands before any endpoint gets another attempt. A 503 concerns only
+    /// its own endpoint.
+    pub(crate) fn delay_for_all_endpoints(&self) -> Duration {
+        match self {
+            Self::Rejected(problem) if problem.status != 503 => problem.retry_after().unwrap_or_default(),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Combines the error of an attempt with that of the earlier ones. A refusal says more than a missing
+    /// response, and that says more than a failed connection. An unknown outcome is never hidden.
+    pub(crate) fn following(self, earlier: Option<Self>) -> Self {
+        let Some(earlier) = earlier else { return self };
+        let is_unknown = self.outcome() == Outcome::Unknown || earlier.outcome() == Outcome::Unknown;
+        let rank = |error: &Self| match error {
+            Self::Unreachable { .. } => 0,
+            Self::NoResponse { .. } => 1,
+            Self::Rejected(_) | Self::Invalid(_) => 2,
+        };
+
+        let error = if rank(&earlier) > rank(&self) { earlier } else { self };
+        if is_unknown { error.with_unknown_outcome() } else { error }
+    }
+
+    /// Returns this error for a write of which some attempt may have been applied.
+    pub(crate) fn with_unknown_outcome(self) -> Self {
+        match self {
+            Self::Rejected(mut problem) => {
+                problem.outcome = Some(Outcome::Unknown);
+                Self::Rejected(problem)
+            }
+            Self::Unreachable { endpoint, detail, .. } | Self::NoResponse { endpoint, detail, .. } => {
+                Self::NoResponse { endpoint, detail, is_write: true }
+            }
+            Self::Invalid(detail) => Self::NoResponse { endpoint: String::new(), detail, is_write: true },
         }
     }
 }

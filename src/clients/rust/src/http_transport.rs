@@ -1,6 +1,6 @@
 //! The client's transport: HTTP over a shared connection pool.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -18,6 +18,8 @@ use tokio::net::TcpStream;
 use tower::timeout::Timeout;
 use tower::util::BoxCloneSyncService;
 
+use crate::tls::{system_roots, trusting};
+
 /// How long a node may take to accept a connection, with the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection stays in the pool. The nodes' own idle timeout is longer.
@@ -27,6 +29,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub type ResponseBody = UnsyncBoxBody<Bytes, io::Error>;
 /// Connects to the host of a URI.
 type NodeConnector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, tower::BoxError>;
+type Pool = legacy::Client<NodeConnector, Full<Bytes>>;
 
 /// A transport error: no response was received.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -48,32 +51,53 @@ pub trait PeerClient: fmt::Debug + Send + Sync {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>>;
 }
 
-/// Sends requests over HTTP/1.1, and over TLS for `https`.
-#[derive(Debug, Clone)]
+/// Sends requests over HTTP/1.1, and over TLS for `https`. Clones share their connections.
+#[derive(Clone)]
 pub struct HttpPeers {
-    http: legacy::Client<NodeConnector, Full<Bytes>>,
+    tls: Option<Arc<ClientConfig>>,
+    unencrypted: Pool,
+    /// The pool for `https`. It is created on first use, because reading the system's CAs takes milliseconds.
+    encrypted: Arc<OnceLock<Pool>>,
+}
+
+impl fmt::Debug for HttpPeers {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("HttpPeers")
+    }
 }
 
 impl HttpPeers {
-    /// Creates a transport with an empty connection pool. Without `tls`, no certificate is trusted.
+    /// Creates a transport with an empty connection pool. Without `tls`, it trusts the system's CAs.
     pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let connector = HttpsConnector::from((tcp, tls.unwrap_or_else(tls_without_roots)));
-        let connector = NodeConnector::new(Timeout::new(connector, CONNECT_TIMEOUT));
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .retry_canceled_requests(false)
-            .build(connector);
-        Self { http }
+        let unencrypted = new_pool(Arc::new(trusting(RootCertStore::empty()).with_no_client_auth()));
+        Self { tls, unencrypted, encrypted: Arc::default() }
     }
+
+    fn pool_for(&self, uri: &Uri) -> &Pool {
+        if uri.scheme_str() != Some("https") {
+            return &self.unencrypted;
+        }
+        let system = || Arc::new(trusting(system_roots()).with_no_client_auth());
+        self.encrypted.get_or_init(|| new_pool(self.tls.clone().unwrap_or_else(system)))
+    }
+}
+
+fn new_pool(tls: Arc<ClientConfig>) -> Pool {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    let connector = NodeConnector::new(Timeout::new(HttpsConnector::from((tcp, tls)), CONNECT_TIMEOUT));
+
+    legacy::Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(IDLE_TIMEOUT)
+        .retry_canceled_requests(false)
+        .build(connector)
 }
 
 impl PeerClient for HttpPeers {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
-        let response = self.http.request(request.map(Full::new));
+        let response = self.pool_for(request.uri()).request(request.map(Full::new));
         Box::pin(async {
             match response.await {
                 Ok(response) => Ok(response.map(|body| body.map_err(io::Error::other).boxed_unsync())),
@@ -87,15 +111,6 @@ impl PeerClient for HttpPeers {
     }
 }
 
-fn tls_without_roots() -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring has the default versions");
-    Arc::new(config.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
-}
-
-/// Returns the text of an error's innermost cause. hyper's own text hides the system's error.
 fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
     // The `source` of an I/O error skips the error that it wraps.
     match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
@@ -105,6 +120,7 @@ fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
     }
 }
 
+/// Returns the text of an error's innermost cause. hyper's own text hides the system's error.
 fn root_cause(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(cause) => root_cause(cause),

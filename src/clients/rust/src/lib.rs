@@ -15,47 +15,65 @@
 //! # }
 //! ```
 //!
-//! Each request goes to the leader of its key's slot, and fails over to another node if that one does not
-//! respond. A request is retried only if it certainly had no effect, or if it cannot be applied twice.
+//! The client hides the failure of any one node. If a node refuses a call or stays silent, the call is sent
+//! to another one, and an idempotency key ensures that a write is still applied at most once. The error of a
+//! write has an [`Outcome`]. A write whose future is dropped may or may not be applied.
+//! `docs/reference/http-clients.md` has the rules, which the clients for all languages share.
 //!
 //! | Feature | Start at |
 //! |---|---|
+//! | Endpoints, TLS, timeouts and discovery | [`ClientOptions`] |
 //! | Reading and writing keys | [`Client`], [`Put`] |
-//! | Routing and retries | [`Router`], [`ApiRequest`] |
-//! | Custom transports | [`PeerClient`] |
-//! | Watching keys | [`ChangeStream`] |
+//! | Batches and transactions | [`Client::batch`], [`Transaction`] |
+//! | Scanning and watching keys | [`Client::scan`], [`Client::watch`] |
 //! | Loading missing keys without a stampede | [`Cache`] |
 //! | Distributed locks | [`Client::lock`] |
+//! | Adding and removing voters | [`Client::voters`] |
+//! | Errors | [`ClientError`], [`ProblemType`] |
 //! | Client-side caching with bounded staleness | [`NearCache`] |
 //! | Mirroring to another cluster | [`Mirror`] |
+//! | Other routes, and custom transports | [`ApiRequest`], [`PeerClient`] |
 
 #![forbid(unsafe_code)]
 
+mod batch;
 mod cache;
+mod call;
 mod endpoint;
 mod entry;
 mod error;
+mod headers;
 mod http_transport;
+mod keys;
 mod lock_guard;
 mod locks;
 mod mirror;
 mod near_cache;
-mod retry;
-mod router;
+mod operation;
+mod options;
+mod problem_type;
+mod request;
+mod routing;
+mod scan;
+mod tls;
+mod transaction;
+mod voters;
 mod watch;
+mod watch_stream;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Method;
-use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 pub use quorate_primitives::outcome::Outcome;
-use serde::Deserialize;
+use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
 pub use self::cache::{Cache, Json, LoadError, Serializer, SerializerError};
+use self::call::{ClusterClock, HedgeBudget};
 pub use self::endpoint::{ENDPOINT_DEFAULT, EndpointError, parse as parse_endpoint};
 pub use self::entry::{EntryValue, FetchedEntry, Put, PutResult, decode_key};
 pub use self::error::{ClientError, ProblemDetails};
@@ -67,60 +85,59 @@ pub use self::mirror::{
     MirrorErrorScope, MirrorStats, StateParts,
 };
 pub use self::near_cache::{NearCache, NearCacheOptions, NearRead};
-pub use self::retry::{ApiRequest, ApiResponse};
-pub use self::router::{Router, SlotRouter};
+pub use self::operation::{Operation, OperationResult};
+pub use self::options::ClientOptions;
+pub use self::problem_type::ProblemType;
+pub use self::request::{ApiRequest, ApiResponse};
+use self::routing::Endpoints;
+pub use self::scan::Scan;
+pub use self::tls::tls_from_files;
+pub use self::transaction::{Compare, Transaction, TransactionResult};
+pub use self::voters::Voters;
 pub use self::watch::{ChangeEvent, ChangeStream, RawEvent, RemovalCause, WatchOptions};
+pub use self::watch_stream::Watch;
 
 /// Compiles the example in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
 
+/// Compiles the example in the book's page "Clients".
+#[cfg(doctest)]
+#[doc = include_str!("../../../../docs/getting-started/clients.md")]
+struct BookPage;
+
 /// The characters to percent-encode: all except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const NAMESPACE: &str = "default";
-const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
-const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
-/// The header that says whether the response came from the cache (RFC 9211).
-const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-/// A node's wait for a key or lock is the request timeout divided by this number, which leaves the client
-/// time to try another node.
-const WAIT_DIVISOR: u32 = 8;
+/// The longest time for which one call waits at a node for a key or a lock. The client cannot distinguish
+/// that wait from a paused node.
+const NODE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a fill lease or a lock is renewed within its TTL, so that it survives a failed renewal.
 const RENEWALS_PER_TTL: u32 = 3;
 /// The longest wait. A longer one could overflow an `Instant`.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The connection options of a client.
-#[derive(Debug, Clone)]
-pub struct ClientOptions {
-    /// Addresses of nodes, such as `10.0.0.1:7070` or `https://node-1:7070`. One reachable node is enough.
-    pub endpoints: Vec<String>,
-    /// The access token, if the cluster requires authentication.
-    pub token: Option<String>,
-    /// The TLS configuration for `https` endpoints: the trusted CAs, and a client certificate if nodes
-    /// require one.
-    pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The request timeout, including all retries.
-    pub timeout: Duration,
-}
-
-impl Default for ClientOptions {
-    fn default() -> Self {
-        Self { endpoints: vec![ENDPOINT_DEFAULT.to_owned()], token: None, tls: None, timeout: TIMEOUT }
-    }
-}
-
-/// A client of a cluster. Clones share their connections.
+/// A client of a cluster. Clones share their connections, and what they know about the nodes.
 #[derive(Debug, Clone)]
 pub struct Client {
-    router: Arc<dyn Router>,
+    shared: Arc<Shared>,
     peers: Arc<dyn PeerClient>,
     token: Option<HeaderValue>,
-    timeout: Duration,
     namespace: Arc<str>,
+    timeout: Duration,
+    membership_timeout: Duration,
+    hedge_delay: Duration,
+    has_discovery: bool,
+    fails_fast: bool,
+}
+
+/// The state that all calls of a client update.
+#[derive(Debug)]
+struct Shared {
+    endpoints: Endpoints,
+    clock: ClusterClock,
+    budget: HedgeBudget,
 }
 
 impl Client {
@@ -136,127 +153,76 @@ impl Client {
     /// Creates a client.
     ///
     /// # Errors
-    /// If an address is malformed, no address is given, or the token contains invalid characters.
+    /// If an address is malformed, no address is given, the token contains invalid characters, the CA file
+    /// cannot be used, or the timeout or the hedge delay is zero.
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
+        let invalid = |detail: &str| Err(ClientError::Invalid(detail.to_owned()));
         let endpoints: Result<Vec<_>, _> =
             options.endpoints.iter().map(|text| parse_endpoint(text)).collect();
         let endpoints = endpoints.map_err(|error| ClientError::Invalid(error.to_string()))?;
         if endpoints.is_empty() {
-            return Err(ClientError::Invalid("no endpoint is configured".into()));
+            return invalid("no endpoint is configured");
         }
+        if options.timeout.is_zero() || options.hedge_delay.is_zero() {
+            return invalid("`timeout` and `hedge_delay` must be greater than zero");
+        }
+
+        let tls = match (&options.ca_file, &options.tls) {
+            (Some(_), Some(_)) => return invalid("`ca_file` and `tls` are both set; use only one of them"),
+            (Some(ca_file), None) => Some(tls_from_files(Some(ca_file), None)?),
+            (None, tls) => tls.clone(),
+        };
         let token = options.token.as_deref().map(bearer).transpose()?;
-        let peers = Arc::new(HttpPeers::new(options.tls));
-        let seed_client =
-            Self::from_parts(Arc::new(endpoints.clone()), peers).token(token).timeout(options.timeout);
-        let router = Arc::new(SlotRouter::new(endpoints, seed_client.clone()));
-        Ok(Self { router, ..seed_client })
+        Ok(Self::assemble(endpoints, Arc::new(HttpPeers::new(tls)), &options).token(token))
     }
 
-    /// Creates a client with a custom router and transport.
-    pub fn from_parts(router: Arc<dyn Router>, peers: Arc<dyn PeerClient>) -> Self {
-        Self { router, peers, token: None, timeout: TIMEOUT, namespace: NAMESPACE.into() }
+    /// Creates a client with a custom transport and the default options. The endpoints are in the form that
+    /// [`parse_endpoint`] returns.
+    pub fn from_parts(endpoints: Vec<String>, peers: Arc<dyn PeerClient>) -> Self {
+        Self::assemble(endpoints, peers, &ClientOptions::default())
+    }
+
+    fn assemble(endpoints: Vec<String>, peers: Arc<dyn PeerClient>, options: &ClientOptions) -> Self {
+        let endpoints = Endpoints::new(endpoints);
+        Self {
+            shared: Arc::new(Shared {
+                endpoints,
+                clock: ClusterClock::default(),
+                budget: HedgeBudget::default(),
+            }),
+            peers,
+            token: None,
+            namespace: NAMESPACE.into(),
+            timeout: options.timeout,
+            membership_timeout: options.membership_timeout,
+            hedge_delay: options.hedge_delay.min(WAIT_MAX),
+            has_discovery: options.discovery,
+            fails_fast: false,
+        }
     }
 
     /// Sets the value of the `Authorization` header.
-    pub fn token(self, token: Option<HeaderValue>) -> Self {
+    pub fn token(self, mut token: Option<HeaderValue>) -> Self {
+        if let Some(token) = &mut token {
+            token.set_sensitive(true);
+        }
         Self { token, ..self }
     }
 
-    /// Sets the request timeout.
+    /// Sets the time for a call, with all its attempts.
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Makes a call fail as soon as no endpoint accepts a connection, instead of retrying until its deadline.
+    /// This suits interactive tools, whose user may have mistyped the address.
+    pub fn fail_fast(self) -> Self {
+        Self { fails_fast: true, ..self }
     }
 
     /// Returns a client for the keys of another namespace.
     pub fn namespace(&self, name: &str) -> Self {
         Self { namespace: name.into(), ..self.clone() }
-    }
-
-    /// Reads a key. The read is linearizable: it sees every write that was acknowledged before it began.
-    ///
-    /// # Errors
-    /// If no node responded in time, or the cluster rejected the request.
-    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<FetchedEntry>, ClientError> {
-        match self.call(&self.request(Method::GET, key.as_ref())).await {
-            Ok(response) => FetchedEntry::parse(&response.body).map(Some),
-            Err(error) if error.is_miss() => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Sets a key.
-    ///
-    /// # Errors
-    /// As for [`Self::get`], and [`ClientError::is_version_mismatch`] if the condition did not hold.
-    /// [`ClientError::outcome`] says whether the write may have been applied.
-    pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, ClientError> {
-        let put = put.into();
-        let mut request = self.request(Method::PUT, key.as_ref()).json(&put.body()?);
-        if let Some(version) = put.if_version {
-            request = request.if_version(version);
-        }
-        if let Some(fence) = put.fence {
-            request = request.header(FENCE, fence);
-        }
-        if put.if_absent {
-            request = request.header(header::IF_NONE_MATCH, "*");
-        }
-        self.call(&request).await?.parse()
-    }
-
-    /// Deletes a key. Returns whether it existed.
-    ///
-    /// # Errors
-    /// As for [`Self::put`].
-    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClientError> {
-        #[derive(Deserialize)]
-        struct IncrResponse {
-            deleted: bool,
-        }
-        let response: IncrResponse = self.call(&self.request(Method::DELETE, key.as_ref())).await?.parse()?;
-        Ok(response.deleted)
-    }
-
-    /// Increments the key's integer value by `by`, starting from 0 if the key is absent. Returns the new
-    /// value. Retries never apply it twice.
-    ///
-    /// # Errors
-    /// As for [`Self::put`]. The cluster rejects the request if the value is not an integer.
-    pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, ClientError> {
-        #[derive(Deserialize)]
-        struct IncrResponse {
-            value: i64,
-        }
-        let body = json!({ "op": "incr", "by": by, "init": 0 });
-        let request = self.request(Method::PATCH, key.as_ref()).json(&body).with_idempotency_key();
-        let response: IncrResponse = self.call(&request).await?.parse()?;
-        Ok(response.value)
-    }
-
-    /// Invalidates all keys that have any of these tags. The time taken does not depend on the number of
-    /// keys.
-    ///
-    /// # Errors
-    /// As for [`Self::put`].
-    pub async fn invalidate_tags<T: AsRef<str>>(
-        &self,
-        tags: impl IntoIterator<Item = T>,
-    ) -> Result<(), ClientError> {
-        let tags: Vec<String> = tags.into_iter().map(|tag| tag.as_ref().to_owned()).collect();
-        self.invalidate(&json!({ "ns": &*self.namespace, "tags": tags })).await
-    }
-
-    /// Invalidates all keys with this prefix.
-    ///
-    /// # Errors
-    /// As for [`Self::put`].
-    pub async fn invalidate_prefix(&self, prefix: &str) -> Result<(), ClientError> {
-        self.invalidate(&json!({ "ns": &*self.namespace, "prefix": prefix })).await
-    }
-
-    async fn invalidate(&self, body: &serde_json::Value) -> Result<(), ClientError> {
-        let request = ApiRequest::new(Method::POST, "/v1/invalidate").json(body).idempotent();
-        self.call(&request).await.map(drop)
     }
 
     /// Returns the name of the client's namespace.
@@ -271,24 +237,13 @@ impl Client {
     pub async fn create_namespace(&self, name: &str) -> Result<(), ClientError> {
         let path = format!("/v1/namespaces/{}", encode(name.as_bytes()));
         match self.call(&ApiRequest::new(Method::GET, path.as_str())).await {
-            Err(ClientError::Rejected(problem)) if problem.kind() == "unknown-namespace" => {
+            Err(ClientError::Rejected(problem))
+                if problem.problem_type() == ProblemType::UnknownNamespace =>
+            {
                 self.call(&ApiRequest::new(Method::PUT, path).json(&json!({})).idempotent()).await.map(drop)
             }
             found => found.map(drop),
         }
-    }
-
-    /// Watches keys for changes.
-    pub fn changes(&self, options: WatchOptions) -> ChangeStream {
-        ChangeStream::new(self.clone(), options)
-    }
-
-    fn request(&self, method: Method, key: &[u8]) -> ApiRequest {
-        self.request_with(method, key, "")
-    }
-
-    fn request_with(&self, method: Method, key: &[u8], query: &str) -> ApiRequest {
-        ApiRequest::for_key(method, &self.namespace, key, query)
     }
 }
 
@@ -307,9 +262,11 @@ fn millis(time: Duration) -> u64 {
     time.as_micros().div_ceil(1000).try_into().unwrap_or(u64::MAX)
 }
 
+fn to_json(body: &impl Serialize) -> Result<String, ClientError> {
+    serde_json::to_string(body).map_err(|error| ClientError::Invalid(error.to_string()))
+}
+
 fn bearer(token: &str) -> Result<HeaderValue, ClientError> {
-    let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-        .map_err(|_| ClientError::Invalid("the token contains invalid characters".into()))?;
-    value.set_sensitive(true);
-    Ok(value)
+    HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|_| ClientError::Invalid("the token contains invalid characters".into()))
 }

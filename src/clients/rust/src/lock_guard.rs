@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use quorate_runtime::random;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::{Client, ClientError, OwnedLock, Put, PutResult, RENEWALS_PER_TTL, WAIT_DIVISOR, after};
+use crate::{
+    Client, ClientError, NODE_WAIT_MAX, Outcome, OwnedLock, ProblemType, Put, PutResult, RENEWALS_PER_TTL,
+    after,
+};
 
-/// The pause before a request that found the cache unavailable is repeated.
+/// The pause before a call that found the cache unavailable is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Why an operation on a lock failed.
@@ -52,31 +56,67 @@ impl Client {
     /// the wait. A `ttl` above the namespace's maximum TTL is refused at once, as [`LockError::Client`].
     pub async fn lock(&self, name: &str, ttl: Duration, wait: Duration) -> Result<LockGuard, LockError> {
         let owner = format!("{:032x}", random::bits128());
+        let mut acquisition = Acquisition { client: self, name, owner, may_own_lock: false };
         let until = after(wait);
         loop {
-            // The TTL counts from the request, so a long wait at the server would use it up.
-            let sent = Instant::now();
-            let slice = until
-                .saturating_duration_since(sent)
-                .min(self.timeout / WAIT_DIVISOR)
-                .min(ttl / RENEWALS_PER_TTL);
-            match self.acquire_lock(name, &owner, ttl, slice).await {
-                Ok(Some(lock)) if sent.elapsed() < ttl => {
-                    return Ok(LockGuard::new(self.clone(), lock, ttl, sent));
-                }
-                // After a slow response, the next request renews the lock or acquires it again.
-                Ok(_) if Instant::now() < until => {}
-                Ok(late) => {
-                    if let Some(lock) = late {
-                        self.release_lock(&lock).await?;
-                    }
-                    return Err(LockError::Timeout { name: name.to_owned(), wait });
-                }
+            let left = until.saturating_duration_since(Instant::now());
+            match acquisition.try_once(ttl, left.min(NODE_WAIT_MAX)).await {
+                Ok(Some(guard)) => return Ok(guard),
+                Ok(None) if Instant::now() < until => {}
+                Ok(None) => return Err(LockError::Timeout { name: name.to_owned(), wait }),
                 Err(error) if error.is_unavailable() && Instant::now() < until => {
-                    sleep_until(until.min(Instant::now() + RETRY_DELAY)).await;
+                    sleep_until(until.min(after(RETRY_DELAY.max(error.delay_for_all_endpoints())))).await;
                 }
                 Err(error) => return Err(error.into()),
             }
+        }
+    }
+}
+
+/// A wait for a lock. If it fails or is cancelled after a call with an unknown outcome, it releases the lock
+/// in the background.
+struct Acquisition<'a> {
+    client: &'a Client,
+    name: &'a str,
+    owner: String,
+    may_own_lock: bool,
+}
+
+impl Acquisition<'_> {
+    async fn try_once(&mut self, ttl: Duration, wait: Duration) -> Result<Option<LockGuard>, ClientError> {
+        let mut started = Instant::now();
+        let may_have_owned = std::mem::replace(&mut self.may_own_lock, true);
+        let lock = match self.client.acquire_lock(self.name, &self.owner, ttl, wait).await {
+            Ok(Some(lock)) => lock,
+            Err(error) if error.outcome() == Outcome::Unknown => return Err(error),
+            refused => {
+                self.may_own_lock = may_have_owned;
+                return refused.map(|_| None);
+            }
+        };
+
+        // The TTL counts from the start of the call, so a slow acquisition has used up a part of it.
+        if started.elapsed() > ttl / RENEWALS_PER_TTL {
+            started = Instant::now();
+            match self.client.renew_lock(&lock, ttl).await {
+                Ok(_) if started.elapsed() < ttl => {}
+                Err(error) if !error.is_stale_fence() => return Err(error),
+                _ => return Ok(None),
+            }
+        }
+
+        self.may_own_lock = false;
+        Ok(Some(LockGuard::new(self.client.clone(), lock, ttl, started)))
+    }
+}
+
+impl Drop for Acquisition<'_> {
+    fn drop(&mut self) {
+        if self.may_own_lock
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let (client, name, owner) = (self.client.clone(), self.name.to_owned(), self.owner.clone());
+            runtime.spawn(async move { client.release_owner(&name, &owner).await });
         }
     }
 }
@@ -91,6 +131,11 @@ impl LockGuard {
     /// Returns the fencing token, which is greater than those of all earlier owners.
     pub fn fence(&self) -> u64 {
         self.lock.fence
+    }
+
+    /// Returns the lock, for [`Transaction::fenced_by`](crate::Transaction::fenced_by).
+    pub fn owned_lock(&self) -> &OwnedLock {
+        &self.lock
     }
 
     /// Returns whether the lock is lost: a renewal was refused, or none has succeeded for a whole TTL.
@@ -114,7 +159,9 @@ impl LockGuard {
     /// [`LockError::Lost`] if it has not, and otherwise as for [`Client::put`].
     pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, LockError> {
         match self.client.put(key, put.into().fenced_by(&self.lock)).await {
-            Err(error) if error.is_stale_fence() => Err(LockError::Lost(self.lock.name.clone())),
+            Err(error) if error.is_definitely(ProblemType::StaleFence) => {
+                Err(LockError::Lost(self.lock.name.clone()))
+            }
             result => Ok(result?),
         }
     }
@@ -128,7 +175,6 @@ impl LockGuard {
     pub async fn release(self) -> Result<(), LockError> {
         let was_lost = self.is_lost();
         let _ = self.stop.send(());
-        // A renewal that arrived after the release would acquire the lock again.
         let refusal = self.renewal.await.ok().flatten();
 
         match self.client.release_lock(&self.lock).await {
@@ -150,41 +196,54 @@ async fn keep(
     valid_until: watch::Sender<Instant>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Option<ClientError> {
+    let refusal = tokio::select! {
+        biased;
+        stop = &mut stopped => match stop {
+            Ok(()) => return None,
+            Err(_) => None,
+        },
+        refusal = renew(&client, &lock, ttl, &valid_until) => refusal,
+    };
+    valid_until.send_modify(|until| *until = Instant::now().min(*until));
+
+    // The lock keeps its TTL after a refusal. The owner is notified now, but it needs time to stop its work,
+    // so the lock is not released before the guard is.
+    if refusal.is_some() && stopped.await.is_ok() {
+        return refusal;
+    }
+
+    let _ = client.release_lock(&lock).await;
+    None
+}
+
+/// Renews a lock until it is lost. Returns the refusal, or `None` if the TTL has elapsed.
+async fn renew(
+    client: &Client,
+    lock: &OwnedLock,
+    ttl: Duration,
+    valid_until: &watch::Sender<Instant>,
+) -> Option<ClientError> {
     let interval = ttl / RENEWALS_PER_TTL;
     let mut next = *valid_until.borrow() - ttl + interval;
     loop {
-        match timeout_at(next, &mut stopped).await {
-            Ok(Ok(())) => return None,
-            Ok(Err(_)) => break,
-            Err(_) => {}
-        }
-        let sent = Instant::now();
-        let renewed = client.acquire_lock(&lock.name, &lock.owner, ttl, Duration::ZERO).await;
+        let expiry = *valid_until.borrow();
+        sleep_until(next.min(expiry)).await;
+        let started = Instant::now();
+        let renewed = timeout_at(expiry, client.renew_lock(lock, ttl)).await.ok()?;
+
         // A lock that was reported as lost must stay lost.
-        let is_in_time = Instant::now() < *valid_until.borrow();
+        if Instant::now() >= expiry {
+            return None;
+        }
         match renewed {
-            Ok(Some(renewed)) if is_in_time && renewed.fence == lock.fence => {
-                valid_until.send_replace(sent + ttl);
-                next = sent + interval;
+            Ok(_) => {
+                valid_until.send_replace(started + ttl);
+                next = started + interval;
             }
-            Err(error) if is_in_time && error.is_unavailable() => {
-                next = Instant::now() + RETRY_DELAY.min(interval)
+            Err(error) if error.is_temporary() => {
+                next = after(RETRY_DELAY.min(interval).max(error.delay_for_all_endpoints()));
             }
-            // The lock keeps its TTL after a refusal. The owner is notified now, but it needs time to stop
-            // its work, so the lock is not released before the guard is.
-            Err(refusal) if is_in_time => {
-                valid_until.send_replace(Instant::now());
-                if stopped.await.is_ok() {
-                    return Some(refusal);
-                }
-                break;
-            }
-            _ => break,
+            Err(refusal) => return Some(refusal),
         }
     }
-
-    valid_until.send_modify(|until| *until = Instant::now().min(*until));
-    // This also releases a lock that the last renewal acquired with a new fencing token.
-    let _ = client.release_lock(&lock).await;
-    None
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{ApiRequest, Client, ClientError, WAIT_DIVISOR, after, encode};
+use crate::{ApiRequest, Client, ClientError, NODE_WAIT_MAX, ProblemType, after, encode, millis};
 
 /// An acquired lock.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -23,7 +23,7 @@ pub struct OwnedLock {
 }
 
 impl OwnedLock {
-    /// Returns the lock's remaining TTL at the time of the response.
+    /// Returns the lock's remaining TTL at the time when the request was executed.
     pub fn expires_in(&self) -> Duration {
         Duration::from_millis(self.expires_in_ms)
     }
@@ -46,23 +46,30 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<OwnedLock>, ClientError> {
-        let body = json!({ "owner": owner, "ttl_ms": ttl.as_millis() as u64 });
+        let body = json!({ "owner": owner, "ttl_ms": millis(ttl) });
+        let request = self.lock_request(Method::PUT, name, "").json(&body);
         let until = after(wait);
         loop {
-            let left = until.saturating_duration_since(Instant::now()).min(self.timeout / WAIT_DIVISOR);
-            let query =
-                if left.is_zero() { String::new() } else { format!("?wait={}ms", left.as_millis() + 1) };
-            let request = ApiRequest::new(Method::PUT, self.lock_path(name) + &query).json(&body);
-            match self.call(&request.idempotent()).await {
-                Ok(response) => return response.parse().map(Some),
-                Err(ClientError::Rejected(problem)) if problem.kind() == "locked" => {
-                    if Instant::now() >= until {
-                        return Ok(None);
-                    }
-                }
-                Err(error) => return Err(error),
+            let left = until.saturating_duration_since(Instant::now());
+            match self.call_json(&request.clone().waiting(left.min(NODE_WAIT_MAX))).await {
+                Err(error) if error.is_definitely(ProblemType::Locked) => {}
+                result => return result.map(Some),
+            }
+
+            if Instant::now() >= until {
+                return Ok(None);
             }
         }
+    }
+
+    /// Restarts the TTL of a lock. The renewal names the fencing token, so it never acquires a lock that was
+    /// lost. Count the TTL from the start of this call.
+    ///
+    /// # Errors
+    /// As for [`Self::put`], and [`ProblemType::StaleFence`] if the lock was lost.
+    pub async fn renew_lock(&self, lock: &OwnedLock, ttl: Duration) -> Result<OwnedLock, ClientError> {
+        let body = json!({ "owner": lock.owner, "ttl_ms": millis(ttl), "fence": lock.fence });
+        self.call_json(&self.lock_request(Method::PUT, &lock.name, "").json(&body)).await
     }
 
     /// Releases a lock. Returns whether the owner still held it.
@@ -70,17 +77,23 @@ impl Client {
     /// # Errors
     /// As for [`Self::put`].
     pub async fn release_lock(&self, lock: &OwnedLock) -> Result<bool, ClientError> {
+        self.release_owner(&lock.name, &lock.owner).await
+    }
+
+    pub(crate) async fn release_owner(&self, name: &str, owner: &str) -> Result<bool, ClientError> {
         #[derive(Deserialize)]
         struct ReleaseResponse {
             released: bool,
         }
-        let path = format!("{}?owner={}", self.lock_path(&lock.name), encode(lock.owner.as_bytes()));
-        let response: ReleaseResponse =
-            self.call(&ApiRequest::new(Method::DELETE, path).idempotent()).await?.parse()?;
-        Ok(response.released)
+
+        let request =
+            self.lock_request(Method::DELETE, name, &format!("?owner={}", encode(owner.as_bytes())));
+        Ok(self.call_json::<ReleaseResponse>(&request).await?.released)
     }
 
-    fn lock_path(&self, name: &str) -> String {
-        format!("/v1/locks/{}/{}", encode(self.namespace.as_bytes()), encode(name.as_bytes()))
+    fn lock_request(&self, method: Method, name: &str, query: &str) -> ApiRequest {
+        let path =
+            format!("/v1/locks/{}/{}{query}", encode(self.namespace.as_bytes()), encode(name.as_bytes()));
+        ApiRequest::new(method, path).routing_key(format!("lock:{name}").as_bytes()).at_most_once()
     }
 }

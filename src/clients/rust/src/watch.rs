@@ -7,17 +7,16 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::Method;
-use hyper::header::HeaderName;
 use quorate_runtime::clock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::entry::{ReceivedEntry, decode_key};
-use crate::{ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, encode};
+use crate::{
+    ApiRequest, ApiResponse, Client, ClientError, FetchedEntry, ResponseBody, after, encode, headers,
+};
 
-/// The header that carries the resume cursor (HTML standard, "server-sent events").
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// The field that marks an event without its large value.
 const LARGE_FIELD: &str = r#","large":true"#;
 const EVENT_END: &[u8] = b"\n\n";
@@ -29,7 +28,9 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
 /// The assumed maximum drift between two clocks: one part in this many.
 const CLOCK_DRIFT_PARTS: u64 = 100;
 /// How late a progress event may be before the connection counts as dead.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_millis(1500);
+/// If a node reports a greater age than this for as long, it counts as cut off from the cluster.
+const AGE_MAX: Duration = Duration::from_secs(2);
 /// The timeout for reading a value that was too large for its event.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often reading such a value may end without a complete response before its event is delivered without
@@ -46,23 +47,25 @@ pub struct WatchOptions {
     pub prefix: String,
     /// Whether events include the entry. The stream reads a large value with a separate request.
     pub values: bool,
-    /// The interval of progress events, which confirm that no change is missing. At least 100 ms.
+    /// The interval of progress events, which confirm that no change is missing. At least 100 ms, and
+    /// 500 ms by default. A node that is silent for 1.5 s longer than this is replaced.
     pub progress: Duration,
-    /// The position to resume from, as returned by [`ChangeStream::cursor`]. `None`: start now.
+    /// The position to resume from, as returned by [`Watch::cursor`](crate::Watch::cursor). `None`: start
+    /// now.
     pub after: Option<String>,
 }
 
 impl Default for WatchOptions {
     fn default() -> Self {
-        Self { prefix: String::new(), values: true, progress: Duration::from_secs(1), after: None }
+        Self { prefix: String::new(), values: true, progress: Duration::from_millis(500), after: None }
     }
 }
 
 /// An event of the change feed.
 #[derive(Debug, Clone)]
 pub enum ChangeEvent {
-    /// Earlier changes may have been missed, so cached keys must be read again. This is the first event,
-    /// unless the stream resumes from a cursor.
+    /// Earlier changes may have been missed, so cached keys must be read again. A [`ChangeStream`] begins
+    /// with this event, unless it resumes from a cursor.
     Reset,
     /// A key has a new value or deadline.
     Put {
@@ -137,16 +140,18 @@ struct ReceivedChange {
 #[serde(default)]
 struct ReceivedProgress {
     at_ms: Option<i64>,
+    age_ms: u64,
 }
 
-/// An ordered stream of changes to the watched keys.
+/// The change feed with its raw events and its staleness, as mirrors and near caches need it. Most
+/// applications use [`Client::watch`] instead.
 #[derive(Debug)]
 pub struct ChangeStream {
     client: Client,
     options: WatchOptions,
     connection: Option<EventConnection>,
-    /// How many connections a node has ended early or left silent. Each time, the next node is tried first.
-    failed_connections: usize,
+    /// The earliest time for the next connection, in case nodes end their streams at once.
+    reconnect_at: Instant,
     last_event_id: Option<String>,
     /// All changes up to this boot clock time, in ns, have been received.
     caught_up_ns: Option<u64>,
@@ -159,22 +164,34 @@ pub struct ChangeStream {
 
 #[derive(Debug)]
 struct EventConnection {
+    endpoint: String,
     body: ResponseBody,
     received: BytesMut,
     /// The length of the prefix of `received` that contains no event terminator. A long event arrives in many
     /// chunks.
     searched: usize,
     sent_ns: u64,
+    /// When the node may end the stream because its lifetime is over.
+    ends_at: Instant,
+    /// Since when the progress events have reported more than [`AGE_MAX`].
+    lagging_since: Option<Instant>,
+}
+
+impl Client {
+    /// Returns the change feed of the keys, which connects on first use.
+    pub fn changes(&self, options: WatchOptions) -> ChangeStream {
+        ChangeStream::new(self.clone(), options)
+    }
 }
 
 impl ChangeStream {
-    pub(crate) fn new(client: Client, options: WatchOptions) -> Self {
+    fn new(client: Client, options: WatchOptions) -> Self {
         let last = options.after.clone();
         Self {
             client,
             options,
             connection: None,
-            failed_connections: 0,
+            reconnect_at: Instant::now(),
             last_event_id: last,
             caught_up_ns: None,
             unfetched: None,
@@ -297,11 +314,20 @@ impl ChangeStream {
 
     fn advance(&mut self, event: &RawEvent) {
         self.last_event_id = Some(event.id.clone());
-        if event.name == "progress"
-            && let Some(at_ms) = event.parse::<ReceivedProgress>().ok().and_then(|progress| progress.at_ms)
-            && let Some(connection) = &self.connection
-        {
-            self.caught_up_ns = self.caught_up_ns.max(Some(connection.to_boot_ns(at_ms)));
+        if event.name != "progress" {
+            return;
+        }
+        let (Ok(ReceivedProgress { at_ms, age_ms }), Some(connection)) =
+            (event.parse(), &mut self.connection)
+        else {
+            return;
+        };
+
+        self.caught_up_ns = self.caught_up_ns.max(at_ms.map(|at_ms| connection.to_boot_ns(at_ms)));
+        if Duration::from_millis(age_ms) <= AGE_MAX {
+            connection.lagging_since = None;
+        } else if connection.lagging_since.get_or_insert_with(Instant::now).elapsed() >= AGE_MAX {
+            self.abandon_connection();
         }
     }
 
@@ -326,28 +352,49 @@ impl ChangeStream {
             let Some(connection) = &mut self.connection else {
                 match self.connect().await {
                     Err(error) if self.last_event_id.is_none() || !error.is_temporary() => return Err(error),
-                    Err(_) => sleep(RETRY_PAUSE).await,
+                    Err(error) => self.reconnect_at = after(RETRY_PAUSE.max(error.delay_for_all_endpoints())),
                     Ok(()) => {}
                 }
                 continue;
             };
-            let silence_max = self.options.progress + SILENCE_MAX;
-            match timeout(silence_max, connection.body.frame()).await {
-                Ok(Some(Ok(frame))) if connection.received.len() < EVENT_BYTES_MAX => {
-                    connection.received.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-                }
-                Ok(None) => self.connection = None,
-                _ => self.abandon_connection(),
+            if !connection.read(self.options.progress + SILENCE_MAX).await {
+                self.abandon_connection();
             }
         }
     }
 
+    /// Closes the connection, and avoids its endpoint unless the stream has reached its planned end.
     fn abandon_connection(&mut self) {
-        self.connection = None;
-        self.failed_connections += 1;
+        if let Some(connection) = self.connection.take()
+            && Instant::now() < connection.ends_at
+        {
+            self.client.shared.endpoints.avoid(&connection.endpoint);
+        }
     }
 
+    /// Opens a connection. Without a cursor, it also waits for the first one, because a stream that broke
+    /// before that could not be resumed without a gap.
     async fn connect(&mut self) -> Result<(), ClientError> {
+        let deadline = after(self.client.timeout);
+        loop {
+            let mut connection = self.open().await?;
+            if self.last_event_id.is_some()
+                || connection.await_cursor(self.options.progress + SILENCE_MAX).await
+            {
+                self.connection = Some(connection);
+                return Ok(());
+            }
+
+            let endpoint = connection.endpoint;
+            self.client.shared.endpoints.avoid(&endpoint);
+            if Instant::now() >= deadline {
+                let detail = "the watch ended or was silent before its first event".to_owned();
+                return Err(ClientError::NoResponse { endpoint, detail, is_write: false });
+            }
+        }
+    }
+
+    async fn open(&mut self) -> Result<EventConnection, ClientError> {
         let WatchOptions { prefix, values, progress, .. } = &self.options;
         let path = format!(
             "/v1/watch/{}?prefix={}&values={values}&progress={}ms&for={}ms",
@@ -356,22 +403,26 @@ impl ChangeStream {
             progress.as_millis().max(1),
             CONNECTION_LIFETIME.as_millis(),
         );
-        let mut request = ApiRequest::new(Method::GET, path);
-        request.rotation = self.failed_connections;
-        let request = match &self.last_event_id {
-            Some(id) => request.header(LAST_EVENT_ID, id),
-            None => request,
-        };
-        let sent_ns = clock::boot_ns();
-        let body = self.client.open(&request).await?;
-        self.connection = Some(EventConnection { body, received: BytesMut::new(), searched: 0, sent_ns });
-        Ok(())
+        let mut request = ApiRequest::new(Method::GET, path).hedged();
+        if let Some(id) = &self.last_event_id {
+            request = request.header(headers::LAST_EVENT_ID, id);
+        }
+
+        if Instant::now() < self.reconnect_at {
+            sleep_until(self.reconnect_at).await;
+        }
+        self.reconnect_at = after(RETRY_PAUSE);
+
+        let (sent_ns, ends_at) = (clock::boot_ns(), after(CONNECTION_LIFETIME));
+        let (endpoint, body) = self.client.open_stream(&request).await?;
+        Ok(EventConnection::new(endpoint, body, sent_ns, ends_at))
     }
 }
 
 /// Reads an entry, and retries for as long as the cluster is unavailable.
 async fn read_large_entry(client: &Client, key: &[u8]) -> Result<ApiResponse, ClientError> {
-    let request = client.request(Method::GET, key).timeout(FETCH_TIMEOUT);
+    // A node needs time to encode a large value, which a hedged read would mistake for silence.
+    let request = ApiRequest::for_key(Method::GET, &client.namespace, key, "").timeout(FETCH_TIMEOUT);
     let mut failures = 0;
     loop {
         match client.call(&request).await {
@@ -385,6 +436,38 @@ async fn read_large_entry(client: &Client, key: &[u8]) -> Result<ApiResponse, Cl
 }
 
 impl EventConnection {
+    fn new(endpoint: String, body: ResponseBody, sent_ns: u64, ends_at: Instant) -> Self {
+        Self { endpoint, body, received: BytesMut::new(), searched: 0, sent_ns, ends_at, lagging_since: None }
+    }
+
+    /// Reads more bytes. Returns `false` if the stream has ended, is broken, or stays silent.
+    async fn read(&mut self, silence_max: Duration) -> bool {
+        match timeout(silence_max, self.body.frame()).await {
+            Ok(Some(Ok(frame))) if self.received.len() < EVENT_BYTES_MAX => {
+                self.received.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+                true
+            }
+            Ok(None) => false,
+            _ => {
+                // A failure counts against the endpoint even at the end of the stream's lifetime.
+                self.ends_at = after(CONNECTION_LIFETIME);
+                false
+            }
+        }
+    }
+
+    /// Waits until the first event is in the buffer, and returns whether it has a cursor.
+    async fn await_cursor(&mut self, silence_max: Duration) -> bool {
+        loop {
+            if let Some((event, _)) = self.peek_event() {
+                return !event.id.is_empty();
+            }
+            if !self.read(silence_max).await {
+                return false;
+            }
+        }
+    }
+
     /// Converts `at_ms`, which the node measures from the arrival of the request, to a lower bound on the
     /// client's boot clock. The request arrived after it was sent, and the node's clock may run fast, so the
     /// true time is this or later.
@@ -397,6 +480,13 @@ impl EventConnection {
     }
 
     fn next_event(&mut self) -> Option<RawEvent> {
+        let (event, length) = self.peek_event()?;
+        self.received.advance(length);
+        Some(event)
+    }
+
+    /// Returns the first event in the buffer, and its length in bytes.
+    fn peek_event(&mut self) -> Option<(RawEvent, usize)> {
         let new = &self.received[self.searched..];
         let Some(end) = new.windows(EVENT_END.len()).position(|two| two == EVENT_END) else {
             self.searched = self.received.len().saturating_sub(EVENT_END.len() - 1);
@@ -404,12 +494,14 @@ impl EventConnection {
         };
         let end = std::mem::take(&mut self.searched) + end;
         let text = String::from_utf8_lossy(&self.received[..end]).into_owned();
-        self.received.advance(end + EVENT_END.len());
         let field = |name: &str| {
             let value = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
             value.trim().to_owned()
         };
-        Some(RawEvent { name: field("event:"), id: field("id:"), data: field("data:") })
+        Some((
+            RawEvent { name: field("event:"), id: field("id:"), data: field("data:") },
+            end + EVENT_END.len(),
+        ))
     }
 }
 
@@ -444,7 +536,7 @@ mod tests {
     #[test]
     fn events_parse_across_chunk_boundaries() {
         let body = http_body_util::Empty::new().map_err(|never| match never {}).boxed_unsync();
-        let mut connection = EventConnection { body, received: BytesMut::new(), searched: 0, sent_ns: 0 };
+        let mut connection = EventConnection::new(String::new(), body, 0, Instant::now());
         let mut names = Vec::new();
         for byte in *b"event: put\nid: 1\ndata: {}\n\nevent: reset\nid: 2\ndata: {}\n\n" {
             connection.received.extend_from_slice(&[byte]);

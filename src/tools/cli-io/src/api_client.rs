@@ -2,14 +2,14 @@
 //! step.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
-use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails};
+use quorate_client::{ApiRequest, Client, ClientError, HttpPeers, ProblemDetails, tls_from_files};
 use quorate_primitives::outcome::Outcome;
 use quorate_transport::tls::Dialer;
 use serde::de::DeserializeOwned;
@@ -34,10 +34,14 @@ impl CliRequest {
         Self { request: ApiRequest::new(method, path), is_write, about }
     }
 
-    /// Creates a request for one key. `query` is empty or begins with `?`.
+    /// Creates a request for one key. `query` is empty or begins with `?`. A write has an idempotency key, so
+    /// it goes to the next endpoint even if its response was lost.
     pub fn for_key(method: Method, name: KeyName, query: &str) -> Self {
         let is_write = method != Method::GET && method != Method::HEAD;
-        let request = ApiRequest::for_key(method, &name.ns, name.key.as_bytes(), query);
+        let mut request = ApiRequest::for_key(method, &name.ns, name.key.as_bytes(), query);
+        if is_write {
+            request = request.with_idempotency_key();
+        }
         Self { request, is_write, about: Subject::Key(name) }
     }
 
@@ -109,10 +113,31 @@ pub struct ApiClient {
 }
 
 impl ApiClient {
-    /// Creates a client for these endpoints: `http://HOST:PORT`, or `https://HOST:PORT`, which needs `tls`.
+    /// Creates a client for endpoints in the form that `parse_endpoint` returns. Without `tls`, it verifies
+    /// `https` endpoints against the system's CAs.
     pub fn new(endpoints: Vec<String>, timeout: Duration, tls: Option<Dialer>) -> Self {
-        let peers = Arc::new(HttpPeers::new(tls.as_ref().map(Dialer::config)));
-        let client = Client::from_parts(Arc::new(endpoints), peers.clone()).timeout(timeout);
+        let peers = HttpPeers::new(tls.as_ref().map(Dialer::config));
+        Self::with_peers(endpoints, timeout, tls, peers)
+    }
+
+    /// Like [`Self::new`], with the TLS settings of the command line.
+    pub(crate) fn from_flags(
+        endpoints: Vec<String>,
+        timeout: Duration,
+        flags: &TlsFlags,
+    ) -> Result<Self, Failure> {
+        if flags.ca_file.is_some() || flags.cert_and_key().is_none() {
+            return Ok(Self::new(endpoints, timeout, flags.dialer()?));
+        }
+
+        // A dialer needs a CA file, but a client certificate also works with the system's CAs.
+        let config = tls_from_files(None, flags.cert_and_key()).map_err(unusable_tls_files)?;
+        Ok(Self::with_peers(endpoints, timeout, None, HttpPeers::new(Some(config))))
+    }
+
+    fn with_peers(endpoints: Vec<String>, timeout: Duration, tls: Option<Dialer>, peers: HttpPeers) -> Self {
+        let peers = Arc::new(peers);
+        let client = Client::from_parts(endpoints, peers.clone()).timeout(timeout).fail_fast();
         Self { client, peers, timeout, token: None, tls }
     }
 
@@ -141,7 +166,8 @@ impl ApiClient {
 
     /// Like [`Self::inner`], for other endpoints.
     pub fn inner_at(&self, endpoints: Vec<String>) -> Client {
-        Client::from_parts(Arc::new(endpoints), self.peers.clone())
+        Client::from_parts(endpoints, self.peers.clone())
+            .fail_fast()
             .timeout(self.timeout)
             .token(self.token.clone())
     }
@@ -220,7 +246,7 @@ fn classify(error: ClientError, is_write: bool, about: &Subject) -> Failure {
 /// The TLS flags of every command that connects to a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TlsFlags {
-    /// CA certificates (PEM) that verify https:// endpoints
+    /// CA certificates (PEM) that verify https:// endpoints [default: the system's]
     #[arg(long, value_name = "FILE", global = true, env = "QUORATE_CA_FILE")]
     ca_file: Option<PathBuf>,
     /// Client certificate (PEM), for nodes that require one
@@ -237,14 +263,17 @@ impl TlsFlags {
         Self { ca_file: Some(ca_file), ..Self::default() }
     }
 
-    /// Returns the TLS dialer for these flags, or `None` if no CA is configured, which disables TLS.
+    /// Returns the TLS dialer for these flags, or `None` if no CA file is given.
     ///
     /// # Errors
     /// Fails if a file cannot be read or used.
     pub fn dialer(&self) -> Result<Option<Dialer>, Failure> {
         let Some(ca) = &self.ca_file else { return Ok(None) };
-        let own = self.cert_file.as_deref().zip(self.key_file.as_deref());
-        Dialer::from_files(ca, own).map(Some).map_err(unusable_tls_files)
+        Dialer::from_files(ca, self.cert_and_key()).map(Some).map_err(unusable_tls_files)
+    }
+
+    fn cert_and_key(&self) -> Option<(&Path, &Path)> {
+        self.cert_file.as_deref().zip(self.key_file.as_deref())
     }
 }
 

@@ -19,7 +19,7 @@ const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// Flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub struct GlobalArgs {
-    /// HTTP address of a node; repeat it to fail over when one is down [default: http://127.0.0.1:7070]
+    /// URL of a node, or its host for port 7070; repeat it to fail over [default: http://127.0.0.1:7070]
     #[arg(
         long = "endpoint",
         value_name = "URL",
@@ -111,7 +111,7 @@ impl ApiSession {
             endpoints.push(ENDPOINT_DEFAULT.to_owned());
         }
         let timeout = global.timeout.unwrap_or(DATA_TIMEOUT_DEFAULT);
-        let client = ApiClient::new(endpoints, timeout, global.tls.dialer()?);
+        let client = ApiClient::from_flags(endpoints, timeout, &global.tls)?;
         Ok(Self {
             client: client.with_token(token),
             output: Output::new(global.output),

@@ -12,15 +12,22 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::flights::{Flight, FlightResult, Flights};
-use crate::error::fill_token;
-use crate::{ApiRequest, Client, ClientError, FILL, FetchedEntry, Put, RENEWALS_PER_TTL, after, millis};
+use crate::call::{Backoff, Expect};
+use crate::entry::ReceivedEntry;
+use crate::request::Delivery;
+use crate::{
+    ApiRequest, Client, ClientError, EntryValue, FetchedEntry, Put, RENEWALS_PER_TTL, after, headers, millis,
+};
+
+/// How long a read that requests the lease may be silent after its wait, before the lookup starts again.
+const FILL_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of a read that requests the fill lease.
 pub(super) enum Lookup {
     /// The cached value, or `None` if the key is known to be absent at the origin.
     Found(Option<Cached>),
     /// The caller must load the key. There is a cached value if this is a refresh.
-    Granted(FillLease, Option<Bytes>),
+    Granted(FillLease, Option<EntryValue>),
     /// The key is missing, and another caller is loading it.
     Busy,
     /// The caller must load the key without the cache.
@@ -29,7 +36,7 @@ pub(super) enum Lookup {
 
 /// A value in the cache.
 pub(super) struct Cached {
-    pub(super) bytes: Bytes,
+    pub(super) value: EntryValue,
     /// `None` if the value is from another caller in this process.
     pub(super) version: Option<u64>,
 }
@@ -44,22 +51,69 @@ pub(super) struct Times {
     pub(super) wait: Duration,
 }
 
+impl From<FetchedEntry> for Cached {
+    fn from(entry: FetchedEntry) -> Self {
+        Self { value: entry.value, version: Some(entry.version) }
+    }
+}
+
+/// Reads a key, and requests its fill lease if it is missing or due for a refresh.
+///
+/// A request for the lease cannot be hedged, because the losing copy would keep the lease. An ordinary hedged
+/// read therefore comes first, which also finds a node that responds.
 pub(super) async fn look_up(
     client: &Client,
     flights: &Arc<Flights>,
     key: &str,
     times: Times,
 ) -> Result<Lookup, ClientError> {
-    let [fill, wait, refresh] = [times.lease, times.wait, times.refresh].map(millis);
-    let wait = if wait == 0 { String::new() } else { format!("&wait={wait}ms") };
-    let query = format!("?fill={fill}ms&refresh={refresh}ms{wait}");
-    let (cached, token) = match client.call(&client.request_with(Method::GET, key.as_bytes(), &query)).await {
+    let deadline = after(client.timeout);
+    let time_left = || deadline.saturating_duration_since(Instant::now());
+    let mut backoff = Backoff::new();
+    loop {
+        let read = client.request(Method::GET, key.as_bytes()).timeout(time_left());
+        let found = client.begin(&read, Expect::Body).await?.next_json::<ReceivedEntry>().await;
+        let endpoint = match found {
+            Ok((received, response)) => {
+                let entry = received.entry()?;
+                if times.refresh.is_zero() || entry.expires_in.is_none_or(|ttl| ttl > times.refresh) {
+                    return Ok(Lookup::Found(Some(entry.into())));
+                }
+                response.endpoint
+            }
+            Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => problem.endpoint,
+            Err(error) => return Err(error),
+        };
+
+        let query = format!("?fill={}ms&refresh={}ms", millis(times.lease), millis(times.refresh));
+        let request = ApiRequest::for_key(Method::GET, &client.namespace, key.as_bytes(), &query);
+        let mut request = request.waiting(times.wait).timeout(time_left().min(FILL_SILENCE_MAX));
+        request.delivery = Delivery::Pinned { endpoint, node_timeout: client.timeout / 2 };
+        let error = match request_lease(client, flights, key, times, &request).await {
+            Err(error) if error.is_temporary() => error,
+            result => return result,
+        };
+
+        let retry_at = after(backoff.pause().max(error.delay_for_all_endpoints()));
+        if retry_at >= deadline {
+            return Err(error);
+        }
+        backoff.double();
+        sleep_until(retry_at).await;
+    }
+}
+
+async fn request_lease(
+    client: &Client,
+    flights: &Arc<Flights>,
+    key: &str,
+    times: Times,
+    request: &ApiRequest,
+) -> Result<Lookup, ClientError> {
+    let (cached, token) = match client.call(request).await {
         Ok(response) => {
-            let FetchedEntry { value, version, .. } = FetchedEntry::parse(&response.body)?;
-            (
-                Some(Cached { bytes: value.into_bytes(), version: Some(version) }),
-                fill_token(&response.headers),
-            )
+            let cached = Cached::from(FetchedEntry::parse(&response.body)?);
+            (Some(cached), headers::parse(&response.headers, &headers::FILL))
         }
         Err(ClientError::Rejected(problem)) if problem.kind() == "miss" => {
             if problem.fill.is_none() && !problem.is_known_absent {
@@ -70,12 +124,13 @@ pub(super) async fn look_up(
         Err(error) => return Err(error),
     };
     let Some(token) = token else { return Ok(Lookup::Found(cached)) };
+
     flights.begin_load(key, token);
     let grant =
         Arc::new(Grant { client: client.clone(), flights: flights.clone(), key: key.to_owned(), token });
     // A task of its own renews the lease, so that a loader which blocks its task does not lose it.
     let renewal = tokio::spawn(grant.clone().keep(times)).abort_handle();
-    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached.map(|cached| cached.bytes)))
+    Ok(Lookup::Granted(FillLease { grant, renewal, has_ended: false }, cached.map(|cached| cached.value)))
 }
 
 /// A fill lease that is being renewed. Dropping it releases it, so a cancelled caller does not delay the
@@ -178,8 +233,9 @@ impl Grant {
     }
 
     /// Returns a request with the fill token. It cannot take effect after the lease has ended, so it may be
-    /// retried.
+    /// hedged without an idempotency key.
     fn request(&self, method: Method) -> ApiRequest {
-        self.client.request(method, self.key.as_bytes()).header(FILL, self.token.to_string()).idempotent()
+        let request = ApiRequest::for_key(method, &self.client.namespace, self.key.as_bytes(), "");
+        request.header(headers::FILL, self.token.to_string()).hedged()
     }
 }

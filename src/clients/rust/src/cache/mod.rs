@@ -16,14 +16,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use hyper::Method;
 use tokio::time::{Instant, timeout_at};
 
 use self::circuit_breaker::CircuitBreaker;
 use self::fill_lease::{Cached, FillLease, Lookup};
 use self::flights::{FlightResult, Flights, Role};
 pub use self::serializer::{Json, Serializer, SerializerError};
-use crate::{Client, ClientError, Put, WAIT_DIVISOR, after};
+use crate::{Client, ClientError, EntryValue, NODE_WAIT_MAX, Put, after};
 
 /// The number of requests that one batch has in flight.
 const BATCH_REQUESTS_MAX: usize = 32;
@@ -265,14 +264,13 @@ impl<S> Cache<S> {
             for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
                 match lookup {
                     Ok(Lookup::Found(None)) => {}
-                    Ok(Lookup::Found(Some(Cached { bytes, version }))) => {
+                    Ok(Lookup::Found(Some(Cached { value, version }))) => {
+                        let bytes = value.into_serialized(self.serializer.is_json());
                         if let Some(value) = self.deserialize_cached(&key, &bytes) {
                             found.insert(key, value);
                         } else if let Some(version) = version.filter(|_| discarded.insert(key.clone())) {
-                            let delete =
-                                self.client.request(Method::DELETE, key.as_bytes()).if_version(version);
                             // After a failure, the next read finds the same value.
-                            drop(self.client.call(&delete).await);
+                            drop(self.client.delete_if_version(&key, version).await);
                             unread.insert(key);
                         } else {
                             // Another program may keep writing such values.
@@ -280,6 +278,7 @@ impl<S> Cache<S> {
                         }
                     }
                     Ok(Lookup::Granted(lease, cached)) => {
+                        let cached = cached.map(|value| value.into_serialized(self.serializer.is_json()));
                         let cached =
                             cached.filter(|bytes| self.deserialize_cached::<T>(&key, bytes).is_some());
                         loads.push(Load { key, lease: Some(lease), cached })
@@ -296,7 +295,7 @@ impl<S> Cache<S> {
                 let loaded = load(loads.iter().map(|load| load.key.clone()).collect()).await;
                 let loaded =
                     loaded.map_err(LoadError::Load).and_then(|values| self.serialize(values, &loads));
-                for (key, bytes) in self.finish(loads, loaded).await? {
+                for (key, bytes) in self.finish::<T, E>(loads, loaded).await? {
                     found.insert(key, self.serializer.deserialize(&bytes).map_err(LoadError::Serializer)?);
                 }
             }
@@ -341,11 +340,14 @@ impl<S> Cache<S> {
     }
 
     /// Stores the result of a load, or releases its leases if it failed. Returns the values of its keys.
-    async fn finish<E: fmt::Display>(
+    async fn finish<T, E: fmt::Display>(
         &self,
         loads: Vec<Load>,
         loaded: Result<BTreeMap<String, Bytes>, LoadError<E>>,
-    ) -> Result<BTreeMap<String, Bytes>, LoadError<E>> {
+    ) -> Result<BTreeMap<String, Bytes>, LoadError<E>>
+    where
+        S: Serializer<T>,
+    {
         let mut loaded = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
@@ -363,7 +365,7 @@ impl<S> Cache<S> {
         let mut fills = Vec::new();
         for Load { key, lease, .. } in loads {
             let value = loaded.remove(&key);
-            fills.extend(lease.map(|lease| self.fill(lease, key.clone(), value.clone())));
+            fills.extend(lease.map(|lease| self.fill::<T>(lease, key.clone(), value.clone())));
             values.extend(value.map(|value| (key, value)));
         }
         let filled: Vec<_> = stream::iter(fills).buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
@@ -371,13 +373,16 @@ impl<S> Cache<S> {
         Ok(values)
     }
 
-    async fn fill(&self, lease: FillLease, key: String, value: Option<Bytes>) -> Result<(), ClientError> {
+    async fn fill<T>(&self, lease: FillLease, key: String, value: Option<Bytes>) -> Result<(), ClientError>
+    where
+        S: Serializer<T>,
+    {
         let Options { ttl, absent_ttl, tags, .. } = &self.options;
         let tags = tags.as_ref().map(|tags| tags.0(&key)).unwrap_or_default();
         let Some(value) = value else {
             return lease.fill_absent(absent_ttl.or(*ttl).unwrap_or(ABSENT_TTL), &tags).await;
         };
-        let put = Put::new(value.clone()).tags(tags);
+        let put = Put::new(EntryValue::from_serialized(value.clone(), self.serializer.is_json())).tags(tags);
         lease.fill(value, &if let Some(ttl) = ttl { put.expires_in(*ttl) } else { put }).await
     }
 
@@ -391,7 +396,7 @@ impl<S> Cache<S> {
             let lookup = match self.flights.join(key) {
                 Role::Joiner(flight) => match timeout_at(until, flight.result()).await {
                     Ok(Some(FlightResult::Filled(value))) => {
-                        Ok(Lookup::Found(value.map(|bytes| Cached { bytes, version: None })))
+                        Ok(Lookup::Found(value.map(|bytes| Cached { value: bytes.into(), version: None })))
                     }
                     Ok(Some(FlightResult::Failed(message))) => return Err(LoadError::SharedLoad(message)),
                     Ok(None) => self.look_up(key, Duration::ZERO).await,
@@ -399,7 +404,7 @@ impl<S> Cache<S> {
                 },
                 Role::Watcher(flight) => loop {
                     let left = until.saturating_duration_since(Instant::now());
-                    let lookup = self.look_up(key, left.min(self.client.timeout / WAIT_DIVISOR)).await;
+                    let lookup = self.look_up(key, left.min(NODE_WAIT_MAX)).await;
                     if let Some(message) = flight.failure() {
                         return Err(LoadError::SharedLoad(message));
                     }

@@ -19,6 +19,12 @@ pub trait Serializer<T> {
     /// # Errors
     /// If the bytes are not a `T` in this format.
     fn deserialize(&self, bytes: &[u8]) -> Result<T, SerializerError>;
+
+    /// Returns whether the format is JSON. Values are then stored as JSON instead of bytes, so that all HTTP
+    /// clients read them as such.
+    fn is_json(&self) -> bool {
+        false
+    }
 }
 
 /// JSON, which is also the default of the packages for Python and Node.js.
@@ -32,5 +38,9 @@ impl<T: Serialize + DeserializeOwned> Serializer<T> for Json {
 
     fn deserialize(&self, bytes: &[u8]) -> Result<T, SerializerError> {
         Ok(serde_json::from_slice(bytes)?)
+    }
+
+    fn is_json(&self) -> bool {
+        true
     }
 }

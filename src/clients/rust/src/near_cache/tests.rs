@@ -65,9 +65,15 @@ impl TestNode {
             let body = http_body_util::Full::new(Bytes::from(text)).map_err(|never| match never {});
             Response::builder().status(status).body(body.boxed_unsync()).unwrap()
         };
+        if path == "/readyz" {
+            let mut ready = response(200, String::new());
+            ready.headers_mut().insert(crate::headers::CLUSTER_TIME, 1.into());
+            return ready;
+        }
         if path.starts_with("/v1/watch/") {
             let (watcher, events) = mpsc::unbounded_channel();
             self.watchers.lock().push(watcher);
+            self.send_event("progress", "{}");
             self.watched.notify_one();
             let frames = stream::unfold(events, |mut events| async {
                 Some((Ok(Frame::data(events.recv().await?)), events))
@@ -99,7 +105,7 @@ impl PeerClient for Arc<TestNode> {
 
 async fn cache() -> (Arc<TestNode>, Arc<NearCache>) {
     let node = Arc::new(TestNode::default());
-    let client = Client::from_parts(Arc::new(vec!["http://node".to_owned()]), Arc::new(node.clone()));
+    let client = Client::from_parts(vec!["http://node".to_owned()], Arc::new(node.clone()));
     let options = NearCacheOptions { max_age: Duration::from_secs(3600), ..NearCacheOptions::default() };
     let cache = Arc::new(NearCache::new(client, options));
     node.watched.notified().await;

@@ -1,6 +1,6 @@
 //! Fetches a key from its origin over HTTP, reading at most the maximum value size.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -12,7 +12,6 @@ use quorate_config::namespace::LoaderSettings;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::TTL_MS_MAX;
 use quorate_state::command::{Content, Expiry};
-use rustls::{ClientConfig, RootCertStore};
 
 use crate::limits::LOADED_KEY_BYTES_MAX;
 
@@ -70,7 +69,7 @@ impl Fetcher {
         }
         let request = Request::get(url);
         let request = request.body(Bytes::new()).map_err(OriginError::other)?;
-        let origins = self.0.get_or_init(|| HttpPeers::new(trusted()));
+        let origins = self.0.get_or_init(|| HttpPeers::new(None));
         let (head, body) = origins.send(request).await.map_err(OriginError::other)?.into_parts();
         let expiry = expiry(&head.headers);
         match head.status {
@@ -130,14 +129,6 @@ fn age_ms(argument: &str) -> u64 {
         return 0;
     }
     digits.parse::<u64>().unwrap_or(u64::MAX).saturating_mul(1000).min(TTL_MS_MAX)
-}
-
-fn trusted() -> Option<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;
-    Some(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
 #[cfg(test)]

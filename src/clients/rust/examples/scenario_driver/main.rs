@@ -3,16 +3,20 @@
 
 #![expect(clippy::print_stdout, reason = "the replies are the output of this program")]
 
+mod kv;
+
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use hyper::Method;
 use parking_lot::Mutex;
 use quorate_client::{
-    ApiRequest, Cache, Client, ClientError, HttpPeers, LoadError, LockError, LockGuard, Put, Serializer,
-    SerializerError,
+    ApiRequest, Cache, Client, ClientError, ClientOptions, HttpPeers, LoadError, LockError, LockGuard,
+    Outcome, Put, Serializer, SerializerError, Watch,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -24,7 +28,13 @@ const HIT_COST_ROUNDS: usize = 10;
 
 #[derive(Deserialize)]
 struct Config {
-    addresses: Vec<String>,
+    endpoints: Vec<String>,
+    namespace: Option<String>,
+    token: Option<String>,
+    ca_file: Option<PathBuf>,
+    #[serde(default)]
+    discovery: bool,
+    hedge_delay_ms: Option<u64>,
     origin: String,
     lease_ms: Option<u64>,
     load_max_ms: Option<u64>,
@@ -32,12 +42,13 @@ struct Config {
     serializer: Option<String>,
 }
 
+/// A request, or an operation or a comparison within one.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Request {
     id: u64,
     op: String,
-    key: String,
+    key: Value,
     keys: Vec<String>,
     name: String,
     handle: u64,
@@ -51,14 +62,77 @@ struct Request {
     lossy: bool,
     count: usize,
     copies: usize,
+    prefix: Value,
+    version: Option<Value>,
+    by: Option<Value>,
+    if_version: Option<Value>,
+    if_absent: bool,
+    if_present: bool,
+    keep_ttl: bool,
+    present: Option<bool>,
+    operations: Vec<Request>,
+    compare: Vec<Request>,
+    then: Vec<Request>,
+    r#else: Vec<Request>,
+    page_size: Option<usize>,
+    group: u32,
+    node: u64,
 }
 
-/// The kind of an error in the driver's protocol, and its message.
-struct Failure(&'static str, String);
+/// The requests that the drivers of Redis clients execute too. Their errors have coarser names.
+const SHARED_OPS: [&str; 10] = [
+    "get",
+    "get_many",
+    "plain_get",
+    "hit_cost",
+    "invalidate",
+    "delete",
+    "lock",
+    "lock_set",
+    "await_lost",
+    "unlock",
+];
+/// The other requests and operations whose errors have no outcome.
+const READ_OPS: [&str; 6] = ["get", "kv_get", "kv_scan", "watch", "watch_next", "voters"];
+
+/// An error in the driver's protocol.
+struct Failure {
+    name: String,
+    message: String,
+    /// The client's error, if it is the cause.
+    cause: Option<ClientError>,
+}
+
+impl Failure {
+    fn new(name: &str, message: String) -> Self {
+        Self { name: name.to_owned(), message, cause: None }
+    }
+
+    /// Gives an error of the client the name that the drivers of Redis clients use.
+    fn coarse(self) -> Self {
+        let Some(cause) = &self.cause else { return self };
+        Self { name: if cause.is_unavailable() { "unavailable" } else { "other" }.to_owned(), ..self }
+    }
+
+    fn reply(&self, request: &Request) -> Value {
+        let mut reply = json!({ "error": self.name, "message": self.message });
+        if !READ_OPS.contains(&request.op.as_str()) {
+            reply["outcome"] = json!(self.cause.as_ref().map_or(Outcome::NotApplied, ClientError::outcome));
+        }
+        reply
+    }
+}
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        Self(if error.is_unavailable() { "unavailable" } else { "other" }, error.to_string())
+        let name = match &error {
+            ClientError::Invalid(_) => "invalid".to_owned(),
+            ClientError::Unreachable { .. } => "unreachable".to_owned(),
+            ClientError::NoResponse { .. } => "timeout".to_owned(),
+            ClientError::Rejected(problem) if problem.kind().is_empty() => format!("http-{}", problem.status),
+            ClientError::Rejected(problem) => problem.kind().to_owned(),
+        };
+        Self { name, message: error.to_string(), cause: Some(error) }
     }
 }
 
@@ -66,9 +140,9 @@ impl From<LoadError<ClientError>> for Failure {
     fn from(error: LoadError<ClientError>) -> Self {
         match error {
             LoadError::Unavailable(error) | LoadError::Client(error) => error.into(),
-            LoadError::Load(_) | LoadError::SharedLoad(_) => Self("load", error.to_string()),
-            LoadError::WaitTimeout { .. } => Self("wait-timeout", error.to_string()),
-            LoadError::Serializer(_) | LoadError::UnrequestedKey(_) => Self("other", error.to_string()),
+            LoadError::Load(_) | LoadError::SharedLoad(_) => Self::new("load", error.to_string()),
+            LoadError::WaitTimeout { .. } => Self::new("wait-timeout", error.to_string()),
+            LoadError::Serializer(_) | LoadError::UnrequestedKey(_) => Self::new("other", error.to_string()),
         }
     }
 }
@@ -77,14 +151,14 @@ impl From<LockError> for Failure {
     fn from(error: LockError) -> Self {
         match error {
             LockError::Client(error) => error.into(),
-            LockError::Timeout { .. } => Self("lock-timeout", error.to_string()),
-            LockError::Lost(_) => Self("lock-lost", error.to_string()),
+            LockError::Timeout { .. } => Self::new("lock-timeout", error.to_string()),
+            LockError::Lost(_) => Self::new("lock-lost", error.to_string()),
         }
     }
 }
 
 /// JSON, with its bytes in reverse order if `is_reversed`.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 struct Format {
     is_reversed: bool,
 }
@@ -106,46 +180,75 @@ impl Serializer<Value> for Format {
     fn deserialize(&self, bytes: &[u8]) -> Result<Value, SerializerError> {
         Ok(serde_json::from_slice(&self.order(bytes.to_vec()))?)
     }
+
+    fn is_json(&self) -> bool {
+        !self.is_reversed
+    }
 }
 
 /// A lock that several requests use, until one of them takes it out to release it.
 type SharedGuard = Arc<RwLock<Option<LockGuard>>>;
 
 struct Driver {
+    options: ClientOptions,
     client: Client,
     cache: Cache<Format>,
     origin: Client,
     locks: Mutex<BTreeMap<u64, SharedGuard>>,
+    watches: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Watch>>>>,
 }
 
 impl Driver {
     fn new(config: Config) -> Result<Self, ClientError> {
-        let mut client = Client::connect(config.addresses)?;
-        if let Some(timeout) = config.timeout_ms {
-            client = client.timeout(Duration::from_millis(timeout));
-        }
+        let defaults = ClientOptions::default();
+        let options = ClientOptions {
+            endpoints: config.endpoints,
+            token: config.token,
+            ca_file: config.ca_file,
+            timeout: config.timeout_ms.map_or(defaults.timeout, Duration::from_millis),
+            hedge_delay: config.hedge_delay_ms.map_or(defaults.hedge_delay, Duration::from_millis),
+            discovery: config.discovery,
+            ..defaults
+        };
+        let client =
+            Client::new(options.clone())?.namespace(config.namespace.as_deref().unwrap_or("default"));
+
         let is_reversed = config.serializer.is_some_and(|name| name == "reversed");
         let mut cache = Cache::new(client.clone()).serializer(Format { is_reversed });
         cache = with(cache, config.lease_ms, Cache::lease);
         cache = with(cache, config.load_max_ms, Cache::load_max);
-        let origin = Client::from_parts(Arc::new(vec![config.origin]), Arc::new(HttpPeers::new(None)));
-        Ok(Self { client, cache, origin: origin.timeout(ORIGIN_TIMEOUT), locks: Mutex::default() })
+
+        let origin =
+            Client::from_parts(vec![config.origin], Arc::new(HttpPeers::new(None))).timeout(ORIGIN_TIMEOUT);
+        Ok(Self { options, client, cache, origin, locks: Mutex::default(), watches: Mutex::default() })
+    }
+
+    /// Executes a request, or its copies concurrently. The first error is the result of all copies.
+    async fn execute_copies(&self, request: &Request) -> Result<Value, Failure> {
+        if request.copies == 0 {
+            return self.execute(request).await;
+        }
+        let results = join_all((0..request.copies).map(|_| self.execute(request))).await;
+        results.into_iter().collect()
     }
 
     async fn execute(&self, request: &Request) -> Result<Value, Failure> {
-        let key = &request.key;
-        let ttl = request.ttl_ms.map(Duration::from_millis);
+        if SHARED_OPS.contains(&request.op.as_str()) {
+            self.execute_shared(request).await.map_err(Failure::coarse)
+        } else {
+            self.execute_http(request).await
+        }
+    }
+
+    async fn execute_shared(&self, request: &Request) -> Result<Value, Failure> {
+        let key = request.key.as_str().unwrap_or_default();
+        let ttl = request.ttl();
         let put = |value: String| ttl.into_iter().fold(Put::new(value.into_bytes()), Put::expires_in);
         let load_one =
-            async || Ok::<_, ClientError>(self.load(request.id, vec![key.clone()]).await?.remove(key));
+            async || Ok::<_, ClientError>(self.load(request.id, vec![key.to_owned()]).await?.remove(key));
         let guard = self.locks.lock().get(&request.handle).cloned().unwrap_or_default();
-        let no_lock = || Failure("other", format!("no lock has the handle {}", request.handle));
+        let no_lock = || Failure::new("other", format!("no lock has the handle {}", request.handle));
         match request.op.as_str() {
-            "get" if request.copies > 0 => {
-                let cache = self.cache_for(request);
-                let calls = (0..request.copies).map(|_| cache.get_or_load(key, load_one));
-                return Ok(json!(futures_util::future::try_join_all(calls).await?));
-            }
             "get" => {
                 let value = self.cache_for(request).get_or_load(key, load_one).await?;
                 return Ok(if request.lossy { json!(format!("{value:?}")) } else { json!(value) });
@@ -163,7 +266,7 @@ impl Driver {
                 self.client.put(key, put(value.to_string())).await?;
                 return Ok(value);
             }
-            "hit_cost" => return self.hit_cost(request).await,
+            "hit_cost" => return self.hit_cost(key, request.count).await,
             "invalidate" => self.client.invalidate_tags(tags(request)).await?,
             "delete" => {
                 for key in &request.keys {
@@ -184,7 +287,7 @@ impl Driver {
             }
             "await_lost" => guard.read().await.as_ref().ok_or_else(no_lock)?.lost().await,
             "unlock" => guard.write().await.take().ok_or_else(no_lock)?.release().await?,
-            other => return Err(Failure("other", format!("unknown op {other:?}"))),
+            other => return Err(Failure::new("other", format!("unknown op {other:?}"))),
         }
         Ok(json!(true))
     }
@@ -204,16 +307,16 @@ impl Driver {
         Ok(values)
     }
 
-    async fn hit_cost(&self, request: &Request) -> Result<Value, Failure> {
+    async fn hit_cost(&self, key: &str, count: usize) -> Result<Value, Failure> {
         let mut gets = Vec::new();
         let mut hits = Vec::new();
         for _ in 0..HIT_COST_ROUNDS {
-            for _ in 0..request.count.div_ceil(HIT_COST_ROUNDS).max(1) {
+            for _ in 0..count.div_ceil(HIT_COST_ROUNDS).max(1) {
                 let started = Instant::now();
-                let _ = self.client.get(&request.key).await?.map(|entry| entry.value.json::<Value>());
+                let _ = self.client.get(key).await?.map(|entry| entry.value.json::<Value>());
                 gets.push(started.elapsed());
                 let started = Instant::now();
-                self.cache.get_or_load(&request.key, async || Ok::<_, ClientError>(None::<Value>)).await?;
+                self.cache.get_or_load(key, async || Ok::<_, ClientError>(None::<Value>)).await?;
                 hits.push(started.elapsed());
             }
         }
@@ -254,10 +357,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         let driver = driver.clone();
         let request = serde_json::from_str::<Request>(&line?)?;
         runtime.spawn(async move {
-            let reply = match driver.execute(&request).await {
-                Ok(result) => json!({ "id": request.id, "ok": result }),
-                Err(Failure(kind, message)) => json!({ "id": request.id, "error": kind, "message": message }),
+            let mut reply = match driver.execute_copies(&request).await {
+                Ok(result) => json!({ "ok": result }),
+                Err(failure) => failure.reply(&request),
             };
+            reply["id"] = json!(request.id);
             println!("{reply}");
         });
     }

@@ -1,0 +1,131 @@
+//! Batches: independent operations in one request, which is repeated until each has a final result.
+
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::call::Expect;
+use crate::operation::{OperationBody, ResultStatus, bodies, check_count};
+use crate::{ApiRequest, Client, ClientError, Operation, OperationResult, Outcome, ProblemDetails, to_json};
+
+#[derive(Serialize)]
+struct BatchBody<'a> {
+    operations: Vec<OperationBody<'a>>,
+}
+
+#[derive(Deserialize)]
+struct BatchResponse {
+    results: Vec<Box<RawValue>>,
+}
+
+/// What the responses so far say about one operation.
+struct Progress {
+    result: Result<OperationResult, ClientError>,
+    /// Whether the operation is a write, and every attempt gets this result.
+    is_settled: bool,
+}
+
+impl Progress {
+    fn transient_problem(&self) -> Option<&ProblemDetails> {
+        match &self.result {
+            Err(ClientError::Rejected(problem)) if !self.is_settled && problem.is_transient() => {
+                Some(problem)
+            }
+            _ => None,
+        }
+    }
+
+    /// Combines the result of a later response with this one.
+    fn merge(self, later: Self) -> Self {
+        match (self, later) {
+            (earlier, _) if earlier.is_settled => earlier,
+            (Self { result: Err(earlier), .. }, later)
+                if earlier.outcome() == Outcome::Unknown && !later.is_settled =>
+            {
+                Self { result: later.result.map_err(ClientError::with_unknown_outcome), is_settled: false }
+            }
+            (_, later) => later,
+        }
+    }
+}
+
+impl Client {
+    /// Executes up to 1,000 independent operations in one request, and returns their results in the same
+    /// order. Each write is applied at most once. An operation sees the earlier writes of the batch to its
+    /// key.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_client::Operation;
+    ///
+    /// for result in client.batch([Operation::incr("visits", 1), Operation::get("user:42")]).await? {
+    ///     println!("{:?}", result?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Self::put`], but only if no response had any results. Otherwise each operation has its own
+    /// error and [outcome](ClientError::outcome).
+    pub async fn batch(
+        &self,
+        operations: impl IntoIterator<Item = Operation>,
+    ) -> Result<Vec<Result<OperationResult, ClientError>>, ClientError> {
+        let operations: Vec<_> = operations.into_iter().collect();
+        let Some(first) = operations.first() else { return Ok(Vec::new()) };
+        let body = to_json(&BatchBody { operations: bodies(&operations, &self.namespace)? })?;
+        let mut request = ApiRequest::new(Method::POST, "/v1/batch").json(&body).routing_key(&first.key);
+        request.is_write = operations.iter().any(Operation::is_write);
+        let request = request.at_most_once();
+
+        let mut call = self.begin(&request, Expect::Body).await?;
+        let mut merged: Vec<Progress> = Vec::new();
+        loop {
+            let (received, endpoint) = match call.next_json::<BatchResponse>().await {
+                Ok((body, response)) => (body.results, response.endpoint),
+                Err(error) if merged.is_empty() => return Err(error),
+                Err(_) => break,
+            };
+            merged = match parse(&operations, &received, &endpoint) {
+                Ok(latest) if merged.is_empty() => latest,
+                Ok(latest) => merged.into_iter().zip(latest).map(|(old, new)| old.merge(new)).collect(),
+                Err(error) => {
+                    call.retry_lost(&endpoint, format!("invalid response: {error}"));
+                    continue;
+                }
+            };
+
+            let transient = merged.iter().filter_map(Progress::transient_problem);
+            let Some(problem) = transient.max_by_key(|problem| problem.retry_after_ms) else { break };
+            // The outcome of one operation says nothing about the others.
+            call.retry_refused(ProblemDetails { outcome: None, ..problem.clone() });
+        }
+
+        let mut results = Vec::new();
+        for (operation, Progress { mut result, is_settled }) in operations.iter().zip(merged) {
+            if operation.is_write() && !is_settled && call.is_outcome_unknown() {
+                result = result.map_err(ClientError::with_unknown_outcome);
+            }
+            results.push(result.or_else(|error| operation.accept_miss(error)));
+        }
+        Ok(results)
+    }
+}
+
+fn parse(
+    operations: &[Operation],
+    results: &[Box<RawValue>],
+    endpoint: &str,
+) -> serde_json::Result<Vec<Progress>> {
+    check_count(operations, results)?;
+
+    let mut parsed = Vec::new();
+    for (operation, json) in operations.iter().zip(results) {
+        let result = operation.parse_result(json, endpoint)?;
+        let ResultStatus { stored, .. } = serde_json::from_str(json.get())?;
+        let is_settled = operation.is_write() && (result.is_ok() || stored == Some(true));
+        parsed.push(Progress { result, is_settled });
+    }
+    Ok(parsed)
+}

@@ -1,0 +1,71 @@
+//! One attempt: a single HTTP request to one endpoint.
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::{HeaderMap, Request, StatusCode};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use crate::{PeerClient, PeerError, ResponseBody};
+
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+pub(super) const TIMED_OUT: &str = "timed out waiting for a response";
+
+/// What a call needs of a successful response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expect {
+    /// The entire body.
+    Body,
+    /// The body as a stream.
+    Stream,
+    /// The cluster time. A response that has it counts as a success, whatever its status.
+    ClusterTime,
+}
+
+/// A response of any status.
+pub(super) struct Received {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    /// The body, which is empty if it is in `stream`.
+    pub(super) body: Bytes,
+    pub(super) stream: Option<ResponseBody>,
+}
+
+/// Sends a request and reads its response, at most until `limit`. Sets `last_activity` whenever a part of the
+/// response arrives.
+pub(super) async fn exchange(
+    peers: &dyn PeerClient,
+    request: Request<Bytes>,
+    expect: Expect,
+    limit: Option<Instant>,
+    last_activity: &Mutex<Instant>,
+) -> Result<Received, PeerError> {
+    let receive = async {
+        let (head, body) = peers.send(request).await?.into_parts();
+        *last_activity.lock() = Instant::now();
+
+        let (body, stream) = if expect == Expect::Stream && head.status.is_success() {
+            (Bytes::new(), Some(body))
+        } else {
+            (read_body(body, last_activity).await?, None)
+        };
+        Ok(Received { status: head.status, headers: head.headers, body, stream })
+    };
+
+    let Some(limit) = limit else { return receive.await };
+    timeout_at(limit, receive).await.unwrap_or_else(|_| Err(PeerError::NoResponse(TIMED_OUT.to_owned())))
+}
+
+async fn read_body(mut body: ResponseBody, last_activity: &Mutex<Instant>) -> Result<Bytes, PeerError> {
+    let mut bytes = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| PeerError::NoResponse(error.to_string()))?;
+        *last_activity.lock() = Instant::now();
+
+        bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+        if bytes.len() > RESPONSE_BYTES_MAX {
+            return Err(PeerError::NoResponse(format!("the response exceeds {RESPONSE_BYTES_MAX} bytes")));
+        }
+    }
+    Ok(bytes.freeze())
+}

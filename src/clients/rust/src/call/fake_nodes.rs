@@ -1,0 +1,169 @@
+//! A transport for tests in virtual time, whose nodes follow a script.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use hyper::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::{Client, ClientOptions, PeerClient, PeerError, ResponseBody, headers};
+
+/// The cluster time at which every test starts.
+pub(super) const START_MS: u64 = 1_000_000;
+
+/// A request that a node has received.
+#[derive(Debug, Clone)]
+pub(super) struct Sent {
+    pub(super) host: String,
+    pub(super) path: String,
+    pub(super) headers: HeaderMap,
+    pub(super) at_ms: u64,
+    /// How many requests, other than probes, came before this one.
+    pub(super) number: usize,
+}
+
+/// What a node does with a request.
+#[derive(Debug, Clone)]
+pub(super) enum Reply {
+    Respond { status: u16, headers: Vec<(&'static str, String)>, body: String, stays_open: bool },
+    After(u64, Box<Reply>),
+    Fail(PeerError),
+    Silence,
+}
+
+impl Reply {
+    pub(super) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+        if let Self::Respond { headers, .. } = &mut self {
+            headers.push((name, value.to_string()));
+        }
+        self
+    }
+
+    pub(super) fn after_ms(self, delay: u64) -> Self {
+        Self::After(delay, Box::new(self))
+    }
+}
+
+pub(super) fn respond(status: u16, body: &str) -> Reply {
+    Reply::Respond { status, headers: Vec::new(), body: body.to_owned(), stays_open: false }
+}
+
+/// Returns a stream that is silent after these events.
+pub(super) fn events(body: &str) -> Reply {
+    Reply::Respond { status: 200, headers: Vec::new(), body: body.to_owned(), stays_open: true }
+}
+
+pub(super) fn refuse(status: u16, name: &str, outcome: &str) -> Reply {
+    respond(status, &format!(r#"{{"type":"/problems/{name}","outcome":"{outcome}"}}"#))
+}
+
+pub(super) fn unreachable() -> Reply {
+    Reply::Fail(PeerError::Unreachable("refused".into()))
+}
+
+pub(super) fn lost() -> Reply {
+    Reply::Fail(PeerError::NoResponse("reset".into()))
+}
+
+/// Scripted nodes. Each responds to probes, and belongs to the cluster `ours` unless its name is `foreign`.
+pub(super) struct FakeNodes {
+    script: Box<dyn Fn(&Sent) -> Reply + Send + Sync>,
+    started: Instant,
+    requests: Mutex<Vec<Sent>>,
+    pub(super) probes: Mutex<Vec<Sent>>,
+}
+
+impl fmt::Debug for FakeNodes {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("FakeNodes")
+    }
+}
+
+impl FakeNodes {
+    /// Returns a client with a token for these hosts.
+    pub(super) fn start(
+        hosts: &[&str],
+        script: impl Fn(&Sent) -> Reply + Send + Sync + 'static,
+    ) -> (Client, Arc<Self>) {
+        let (requests, probes) = (Mutex::default(), Mutex::default());
+        let nodes = Arc::new(Self { script: Box::new(script), started: Instant::now(), requests, probes });
+        let endpoints = hosts.iter().map(|host| format!("http://{host}:80")).collect();
+        let client = Client::assemble(endpoints, nodes.clone(), &ClientOptions::default());
+        (client.token(Some("Bearer secret".parse().unwrap())), nodes)
+    }
+
+    /// Returns the requests other than probes.
+    pub(super) fn requests(&self) -> Vec<Sent> {
+        self.requests.lock().clone()
+    }
+
+    /// Returns the host and the virtual time of each request, such as `a@0 b@300`.
+    pub(super) fn timeline(&self) -> String {
+        let steps: Vec<_> =
+            self.requests().iter().map(|sent| format!("{}@{}", sent.host, sent.at_ms)).collect();
+        steps.join(" ")
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    fn reply_to(&self, request: &Request<Bytes>) -> Reply {
+        let sent = Sent {
+            host: request.uri().host().unwrap().to_owned(),
+            path: request.uri().path_and_query().unwrap().to_string(),
+            headers: request.headers().clone(),
+            at_ms: self.now_ms(),
+            number: self.requests.lock().len(),
+        };
+        if sent.path != "/readyz" {
+            self.requests.lock().push(sent.clone());
+            return (self.script)(&sent);
+        }
+
+        let cluster_id = if sent.host == "foreign" { "theirs" } else { "ours" };
+        let ready = respond(200, "").with("x-quorate-cluster-time-ms", START_MS + sent.at_ms);
+        self.probes.lock().push(sent);
+        ready.with("x-quorate-cluster-id", cluster_id)
+    }
+}
+
+impl Sent {
+    pub(super) fn valid_until_ms(&self) -> Option<u64> {
+        headers::parse(&self.headers, &headers::VALID_UNTIL)
+    }
+}
+
+impl PeerClient for FakeNodes {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<ResponseBody>, PeerError>> {
+        Box::pin(async move {
+            let mut reply = self.reply_to(&request);
+            loop {
+                match reply {
+                    Reply::Silence => return std::future::pending().await,
+                    Reply::Fail(error) => return Err(error),
+                    Reply::After(delay, then) => {
+                        sleep(Duration::from_millis(delay)).await;
+                        reply = *then;
+                    }
+                    Reply::Respond { status, headers, body, stays_open } => {
+                        let mut response = Response::builder().status(status);
+                        for (name, value) in headers {
+                            response = response.header(name, value);
+                        }
+                        let end = stream::pending().take(usize::from(stays_open));
+                        let frames = stream::iter([Ok(Frame::data(Bytes::from(body)))]).chain(end);
+                        return Ok(response.body(StreamBody::new(frames).boxed_unsync()).unwrap());
+                    }
+                }
+            }
+        })
+    }
+}

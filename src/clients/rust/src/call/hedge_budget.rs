@@ -1,0 +1,74 @@
+//! The limit on hedges, which keeps a slow cluster from getting twice the load.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The debt of one hedge. Each call repays one unit, so one call in ten may hedge.
+const HEDGE_COST: usize = 10;
+/// The hedges that are allowed in addition to one for each concurrent call.
+const BURST_MIN: usize = 10;
+
+/// The budget that all calls of a client share.
+#[derive(Debug, Default)]
+pub(crate) struct HedgeBudget(Mutex<Account>);
+
+#[derive(Debug, Default)]
+struct Account {
+    debt: usize,
+    calls: usize,
+    /// The highest value of `calls` since the debt was last zero.
+    calls_peak: usize,
+    last_overdraft: Option<Instant>,
+}
+
+impl Account {
+    fn repay(&mut self, amount: usize) {
+        self.debt = self.debt.saturating_sub(amount);
+        self.calls_peak = if self.debt == 0 { self.calls } else { self.calls_peak.max(self.calls) };
+    }
+}
+
+impl HedgeBudget {
+    pub(super) fn begin_call(&self) {
+        let mut account = self.0.lock();
+        account.calls += 1;
+        account.repay(1);
+    }
+
+    pub(super) fn end_call(&self) {
+        let mut account = self.0.lock();
+        account.calls -= 1;
+        account.repay(0);
+    }
+
+    /// Pays for a hedge if the debt stays within the burst.
+    pub(super) fn try_spend(&self) -> bool {
+        let mut account = self.0.lock();
+        let is_allowed = account.debt + HEDGE_COST <= (BURST_MIN + account.calls_peak) * HEDGE_COST;
+        if is_allowed {
+            account.debt += HEDGE_COST;
+        }
+        is_allowed
+    }
+
+    /// Pays for a hedge beyond the burst, unless there was another within `interval`.
+    pub(super) fn try_overdraw(&self, interval: Duration) -> bool {
+        let mut account = self.0.lock();
+        let is_allowed = account.last_overdraft.is_none_or(|last| last.elapsed() >= interval);
+        if is_allowed {
+            account.last_overdraft = Some(Instant::now());
+            account.debt += HEDGE_COST;
+        }
+        is_allowed
+    }
+
+    pub(super) fn refund(&self, hedges: usize) {
+        self.0.lock().repay(hedges * HEDGE_COST);
+    }
+
+    pub(super) fn clear(&self) {
+        self.0.lock().repay(usize::MAX);
+    }
+}

@@ -1,0 +1,158 @@
+//! Calls: how one operation of the application becomes attempts at several endpoints. The rules are in
+//! `docs/reference/http-clients.md`.
+//!
+//! This file has the entry points. [`attempts`] has the loop that all of them run.
+
+mod attempt;
+mod attempts;
+mod backoff;
+mod cluster_clock;
+#[cfg(test)]
+mod fake_nodes;
+mod hedge_budget;
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep_until};
+
+pub(crate) use self::attempt::Expect;
+pub(crate) use self::attempts::Call;
+pub(crate) use self::backoff::Backoff;
+pub(crate) use self::cluster_clock::ClusterClock;
+pub(crate) use self::hedge_budget::HedgeBudget;
+use crate::request::Delivery;
+use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
+
+/// The longest timeout of a write. The cluster refuses a validity of more than ten minutes.
+const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(9 * 60);
+
+impl Client {
+    /// Sends a request and reads the entire response. See [`ApiRequest`] for when it is retried.
+    ///
+    /// # Errors
+    /// The cluster's refusal, or the reason why no node could be reached.
+    pub async fn call(&self, request: &ApiRequest) -> Result<ApiResponse, ClientError> {
+        Ok(self.begin(request, Expect::Body).await?.next_success().await?.0)
+    }
+
+    /// Sends a request with a streaming response, and returns the response body.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn open(&self, request: &ApiRequest) -> Result<ResponseBody, ClientError> {
+        Ok(self.open_stream(request).await?.1)
+    }
+
+    /// Like [`Self::open`], and also returns the endpoint that has responded.
+    pub(crate) async fn open_stream(
+        &self,
+        request: &ApiRequest,
+    ) -> Result<(String, ResponseBody), ClientError> {
+        let (response, stream) = self.begin(request, Expect::Stream).await?.next_success().await?;
+        Ok((response.endpoint, stream.unwrap_or_default()))
+    }
+
+    /// Like [`Self::call`], and parses the body. A malformed body counts as a lost response.
+    pub(crate) async fn call_json<T: DeserializeOwned>(
+        &self,
+        request: &ApiRequest,
+    ) -> Result<T, ClientError> {
+        Ok(self.begin(request, Expect::Body).await?.next_json().await?.0)
+    }
+
+    /// Prepares a call. If it needs the cluster time and the client has none, this probes for it.
+    pub(crate) async fn begin<'a>(
+        &'a self,
+        request: &'a ApiRequest,
+        expect: Expect,
+    ) -> Result<Call<'a>, ClientError> {
+        let mut timeout = request.timeout.unwrap_or(self.timeout);
+        if request.has_idempotency_key {
+            timeout = timeout.min(WRITE_TIMEOUT_MAX);
+        }
+        let deadline = after(timeout.saturating_add(request.wait));
+
+        if request.has_idempotency_key && self.shared.clock.time_ms_at(deadline).is_none() {
+            match self.probe(request, request.delivery.clone(), deadline).await {
+                Ok(_) => {}
+                // The write itself gets a refusal that says more than the probe's, such as that the cluster
+                // has not been bootstrapped. If it succeeds instead, its record has the default lifetime.
+                Err(ClientError::Rejected(_)) if request.delivery == Delivery::OnePass => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        Ok(Call::new(self, request, expect, timeout, deadline))
+    }
+
+    /// Learns the cluster time from one of the endpoints that `request` could go to, and returns that
+    /// endpoint.
+    async fn probe(
+        &self,
+        request: &ApiRequest,
+        delivery: Delivery,
+        deadline: Instant,
+    ) -> Result<String, ClientError> {
+        let mut probe = ApiRequest::new(Method::GET, "/readyz");
+        probe.routing_key.clone_from(&request.routing_key);
+        probe.delivery = delivery;
+
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let mut call = Call::new(self, &probe, Expect::ClusterTime, timeout, deadline);
+        Ok(call.next_success().await?.0.endpoint)
+    }
+
+    /// Sends a write that must not be hedged to a node that has just responded to a probe. After a transient
+    /// failure it starts again, if the write is idempotent or was not applied.
+    pub(crate) async fn call_unhedged(
+        &self,
+        request: &ApiRequest,
+        node_timeout: Duration,
+        deadline: Instant,
+    ) -> Result<ApiResponse, ClientError> {
+        let mut backoff = Backoff::new();
+        let mut failure: Option<ClientError> = None;
+        loop {
+            let endpoint = match self.probe(request, Delivery::Hedged, deadline).await {
+                Ok(endpoint) => endpoint,
+                Err(error) => return Err(failure.unwrap_or(error)),
+            };
+
+            // A 503 delays only its own endpoint, which the probe chooses again if there is no other.
+            if let Some(ClientError::Rejected(problem)) = &failure
+                && problem.status == 503
+                && problem.endpoint == endpoint
+                && let Some(retry_at) = problem.retry_after().map(after)
+            {
+                if retry_at >= deadline {
+                    return Err(ClientError::Rejected(problem.clone()));
+                }
+                sleep_until(retry_at).await;
+            }
+
+            let mut attempt = request.clone().timeout(deadline.saturating_duration_since(Instant::now()));
+            attempt.delivery = Delivery::Pinned { endpoint, node_timeout };
+            let error = match self.call(&attempt).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+
+            let may_repeat = request.is_repeatable() || error.outcome() == Outcome::NotApplied;
+            let is_final = !error.is_temporary() || !may_repeat;
+            let retry_at = after(backoff.pause().max(error.delay_for_all_endpoints()));
+            let error = error.following(failure);
+            if is_final || retry_at >= deadline {
+                return Err(error);
+            }
+
+            failure = Some(error);
+            backoff.double();
+            sleep_until(retry_at).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

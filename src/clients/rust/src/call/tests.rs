@@ -1,0 +1,313 @@
+//! Tests of failover, hedging and outcomes. They run in virtual time, so all times are exact.
+
+use futures_util::TryStreamExt;
+use futures_util::future::join_all;
+use hyper::header::AUTHORIZATION;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::fake_nodes::{FakeNodes, Reply, START_MS, events, lost, refuse, respond, unreachable};
+use super::*;
+use crate::{Cache, Operation, OperationResult, PeerError, ProblemType, WatchOptions, headers};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a response that suits both a read and an increment.
+fn one() -> Reply {
+    respond(200, r#"{"value":1,"version":1}"#)
+}
+
+/// Returns a client whose first endpoint always does `first`, and whose second always does `second`.
+fn pair(first: Reply, second: Reply) -> (Client, std::sync::Arc<FakeNodes>) {
+    FakeNodes::start(&["a", "b"], move |sent| if sent.host == "a" { first.clone() } else { second.clone() })
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_node_is_hedged_with_the_same_request_and_then_avoided() {
+    let (client, nodes) = pair(Reply::Silence, one());
+    assert_eq!(client.incr("k", 1).await.unwrap(), 1);
+    client.incr("k", 1).await.unwrap();
+    sleep(5 * SECOND).await;
+    client.incr("k", 1).await.unwrap();
+    assert_eq!(nodes.timeline(), "a@0 b@300 b@300 a@5300 b@5600");
+
+    let sent = nodes.requests();
+    assert_eq!((&sent[0].path, &sent[0].headers), (&sent[1].path, &sent[1].headers));
+    assert_eq!(sent[0].path, "/v1/kv/default/k?timeout=4000ms");
+    assert_ne!(sent[1].headers[headers::IDEMPOTENCY_KEY], sent[2].headers[headers::IDEMPOTENCY_KEY]);
+    assert_eq!(sent[0].valid_until_ms(), Some(START_MS + 7000));
+    assert_eq!(sent[3].valid_until_ms(), Some(START_MS + 5300 + 7000));
+
+    let probes = nodes.probes.lock();
+    assert!(probes.len() == 1 && !probes[0].headers.contains_key(AUTHORIZATION));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_and_uploads_are_not_silence() {
+    let (client, nodes) =
+        pair(Reply::Silence, respond(200, r#"{"name":"l","owner":"o","fence":1,"expires_in_ms":1}"#));
+    client.acquire_lock("l", "o", 9 * SECOND, 9 * SECOND).await.unwrap().unwrap();
+    assert_eq!(nodes.timeline(), "a@0 b@1300");
+    assert_eq!(nodes.requests()[0].valid_until_ms(), Some(START_MS + 8000));
+
+    let (client, nodes) = pair(respond(200, r#"{"version":1,"created":true}"#).after_ms(2200), one());
+    client.put("k", "x".repeat(2 << 20)).await.unwrap();
+    assert_eq!(nodes.timeline(), "a@0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_endpoint_is_retried_with_backoff_until_the_deadline() {
+    let (client, nodes) = FakeNodes::start(&["a"], |_| unreachable());
+    let error = client.incr("k", 1).await.unwrap_err();
+    assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+    assert!((15..=31).contains(&nodes.requests().len()) && nodes.now_ms() >= 4600, "{}", nodes.timeline());
+
+    let (client, nodes) = pair(unreachable(), unreachable());
+    client.fail_fast().get("k").await.unwrap_err();
+    assert_eq!(nodes.timeline(), "a@0 b@0");
+
+    let untrusted = Reply::Fail(PeerError::Untrusted("unknown CA".into()));
+    let (client, nodes) = pair(untrusted.clone(), untrusted);
+    client.get("k").await.unwrap_err();
+    assert_eq!((nodes.timeline().as_str(), nodes.now_ms()), ("a@0 b@0", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_cluster_gets_about_a_tenth_more_requests() {
+    let (client, nodes) = pair(one().after_ms(400), one().after_ms(400));
+    let caller = async || {
+        for _ in 0..200 {
+            client.get("k").await.unwrap();
+        }
+    };
+    join_all((0..5).map(|_| caller())).await;
+
+    let hedges = nodes.requests().len() - 1000;
+    assert!((100..=115).contains(&hedges), "{hedges}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn hedges_that_overtake_a_stopped_node_are_free() {
+    let (client, nodes) = pair(Reply::Silence, one());
+    for _ in 0..30 {
+        let started = nodes.now_ms();
+        join_all((0..100).map(|_| async { client.get("k").await.unwrap() })).await;
+        assert_eq!(nodes.now_ms() - started, 300);
+        sleep(5 * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_budget_delays_a_hedge_and_fails_no_call() {
+    let (client, nodes) = pair(Reply::Silence, one());
+    for _ in 0..100 {
+        client.shared.budget.try_overdraw(Duration::ZERO);
+    }
+
+    // The first hedge beyond the budget is free, which clears the debt for the other call.
+    join_all((0..2).map(|_| async { client.get("k").await.unwrap() })).await;
+    assert_eq!(nodes.timeline(), "a@0 a@0 b@2500 b@2500");
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_is_not_applied_only_if_every_attempt_is() {
+    let full = || refuse(507, "quota-exceeded", "not_applied");
+    let stored = || refuse(422, "not-a-number", "not_applied").with("x-quorate-stored", true);
+    for (first, second, outcome) in [
+        (unreachable(), full(), Outcome::NotApplied),
+        (refuse(503, "no-leader", "not_applied"), full(), Outcome::NotApplied),
+        (unreachable(), respond(413, "too large"), Outcome::NotApplied),
+        (lost(), stored(), Outcome::NotApplied),
+        (Reply::Silence, stored(), Outcome::NotApplied),
+        (lost(), full(), Outcome::Unknown),
+        (respond(200, "<html>"), full(), Outcome::Unknown),
+        (respond(502, "bad gateway"), full(), Outcome::Unknown),
+        (refuse(504, "timeout", "unknown"), full(), Outcome::Unknown),
+        (Reply::Silence, full(), Outcome::Unknown),
+    ] {
+        let case = format!("{first:?}, then {second:?}");
+        let (client, nodes) = pair(first, second);
+        let error = client.incr("k", 1).await.unwrap_err();
+        assert!(matches!(error, ClientError::Rejected(_)), "{case}: {error}");
+        assert_eq!((error.outcome(), nodes.requests().len()), (outcome, 2), "{case}");
+        assert!(nodes.now_ms() <= 600, "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_write_waits_for_the_stored_response_of_another_attempt() {
+    let (client, _) = pair(one().after_ms(500), refuse(507, "quota-exceeded", "not_applied"));
+    assert_eq!(client.incr("k", 1).await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_cluster_fails_a_call_at_its_deadline() {
+    let (client, nodes) = pair(Reply::Silence, Reply::Silence);
+    let error = client.incr("k", 1).await.unwrap_err();
+    assert!(matches!(error, ClientError::NoResponse { is_write: true, .. }), "{error}");
+    assert_eq!(nodes.now_ms(), 5000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_delays_one_endpoint_after_a_503_and_all_after_a_429() {
+    let (client, nodes) = FakeNodes::start(&["a", "b"], |sent| match sent.number {
+        0 => respond(503, "").with("retry-after", 2),
+        1 => respond(503, r#"{"retry_after_ms":700}"#).with("retry-after", 3),
+        2 => respond(429, "")
+            .with("date", "Mon, 04 Jan 2027 12:00:00 GMT")
+            .with("retry-after", "Mon, 04 Jan 2027 12:00:02 GMT"),
+        _ => one(),
+    });
+    client.get("k").await.unwrap();
+    assert_eq!(nodes.timeline(), "a@0 b@0 b@700 b@2700");
+
+    let (client, nodes) = pair(respond(429, "").with("retry-after", 6), one());
+    client.get("k").await.unwrap_err();
+    assert_eq!((nodes.timeline().as_str(), nodes.now_ms()), ("a@0", 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_expired_before_it_was_sent_starts_again_once() {
+    let expired =
+        |time_ms: u64| refuse(410, "request-expired", "unknown").with("x-quorate-cluster-time-ms", time_ms);
+    let (client, nodes) = FakeNodes::start(&["a"], move |sent| expired(START_MS * (2 + sent.number as u64)));
+    let error = client.incr("k", 1).await.unwrap_err();
+    assert_eq!(error.problem_type(), Some(ProblemType::RequestExpired));
+
+    let [first, second] = &nodes.requests()[..] else { panic!("{}", nodes.timeline()) };
+    assert_ne!(first.headers[headers::IDEMPOTENCY_KEY], second.headers[headers::IDEMPOTENCY_KEY]);
+    assert_eq!(second.valid_until_ms(), Some(2 * START_MS + 7000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_keeps_settled_results_and_combines_the_outcomes_of_the_others() {
+    let value = |value| json!({ "status": 200, "value": value, "version": 1 });
+    let refusal = |status, outcome| json!({ "status": status, "outcome": outcome });
+    let responses = [
+        [value(1), refusal(504, "unknown"), refusal(504, "unknown"), refusal(503, "not_applied"), value(7)],
+        [
+            refusal(503, "not_applied"),
+            value(2),
+            refusal(507, "not_applied"),
+            refusal(507, "not_applied"),
+            value(8),
+        ],
+    ];
+    let (client, nodes) = FakeNodes::start(&["a", "b"], move |sent| {
+        respond(200, &json!({ "results": responses[sent.number] }).to_string())
+    });
+
+    let writes = ["a", "b", "c", "d"].map(|key| Operation::incr(key, 1));
+    let results = client.batch(writes.into_iter().chain([Operation::get("e")])).await.unwrap();
+    let describe = |result: &Result<OperationResult, ClientError>| match result {
+        Ok(OperationResult::Get(Some(entry))) => entry.value.json::<u8>().unwrap().to_string(),
+        Ok(other) => format!("{other:?}"),
+        Err(error) => format!("{:?}", error.outcome()),
+    };
+    assert_eq!(
+        results.iter().map(describe).collect::<Vec<_>>(),
+        ["Incr(1)", "Incr(2)", "Unknown", "NotApplied", "8"]
+    );
+    assert_eq!(nodes.timeline(), "a@0 b@0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn raw_request_tries_each_endpoint_once_and_is_never_hedged() {
+    let write = ApiRequest::new(Method::POST, "/v1/cluster/groups");
+    for (request, first, timeline) in [
+        (write.clone(), unreachable(), "a@0 b@0"),
+        (write.clone(), refuse(503, "no-leader", "not_applied"), "a@0 b@0"),
+        (write.clone(), refuse(503, "no-leader", "unknown"), "a@0"),
+        (write.clone(), refuse(429, "rate-limited", "not_applied"), "a@0"),
+        (write.clone(), lost(), "a@0"),
+        (write.clone(), Reply::Silence, "a@0"),
+        (write.clone().with_idempotency_key(), lost(), "a@0 b@0"),
+        (ApiRequest::new(Method::GET, "/v1/slow"), Reply::Silence, "a@0 b@2500"),
+    ] {
+        let (client, nodes) = pair(first, unreachable());
+        client.call(&request).await.unwrap_err();
+        assert_eq!(nodes.timeline(), timeline, "{request:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalidations_and_changes_of_voters_are_not_hedged() {
+    let (client, nodes) = pair(Reply::Silence, one());
+    assert_eq!(client.invalidate_prefix("p").await.unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!((nodes.timeline().as_str(), nodes.now_ms()), ("a@0", 5000));
+
+    let (client, nodes) = pair(lost(), one());
+    client.invalidate_prefix("p").await.unwrap();
+    assert_eq!(nodes.requests().len(), 2);
+
+    let (client, nodes) = pair(lost(), one());
+    assert_eq!(client.add_voter(1, 4).await.unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(nodes.timeline(), "a@0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn fill_lease_is_requested_from_the_node_that_served_the_read() {
+    let (client, nodes) = FakeNodes::start(&["a", "b"], |sent| match sent.number {
+        0 => Reply::Silence,
+        1 => refuse(404, "miss", "not_applied"),
+        2 => refuse(404, "miss", "not_applied").with("x-quorate-fill", 7).after_ms(1000),
+        _ => refuse(412, "version-mismatch", "not_applied"),
+    });
+    let loaded = Cache::new(client).get_or_load("k", async || Ok::<_, String>(Some(1))).await;
+    assert_eq!(loaded.unwrap(), Some(1));
+    assert_eq!(nodes.timeline(), "a@0 b@300 b@300 b@1300");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cache_reads_text_as_a_string() {
+    let (client, _) = FakeNodes::start(&["a"], |_| respond(200, r#"{"value":"Ann","version":1}"#));
+    let cache = Cache::new(client);
+    let read = cache.get_or_load("k", async || Err::<Option<String>, _>("it was loaded")).await;
+    assert_eq!(read.unwrap().as_deref(), Some("Ann"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_resumes_from_its_cursor_at_the_next_node() {
+    let progress = "event: progress\nid: 1\ndata: {}\n\n";
+    for (first, timeline) in [
+        (events(progress), "a@0 b@2000"),
+        (events(&format!("{progress}event: end\ndata: {{}}\n\n")), "a@0 b@200"),
+        (respond(200, progress), "a@0 b@200"),
+    ] {
+        let (client, nodes) = pair(first, events("event: reset\nid: 2\ndata: {}\n\n"));
+        let mut watch = client.watch(WatchOptions::default()).await.unwrap();
+        for cursor in ["1", "2"] {
+            watch.try_next().await.unwrap().unwrap();
+            assert_eq!(watch.cursor(), Some(cursor));
+        }
+        assert_eq!(nodes.timeline(), timeline);
+        assert_eq!(nodes.requests()[1].headers[headers::LAST_EVENT_ID], "1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn address_of_a_foreign_cluster_gets_only_a_probe_without_a_token() {
+    let topology = json!({
+        "cluster_id": "ours",
+        "nodes": [{ "id": 1, "url": "http://foreign" }, { "id": 2, "url": "http://b" }],
+        "groups": [{ "id": 1, "leader": 1, "replicas": [1, 2] }],
+        "slots": [{ "first": 0, "last": 16383, "group": 1 }],
+    });
+    let (mut client, nodes) = FakeNodes::start(&["tunnel"], move |sent| match sent.host.as_str() {
+        _ if sent.path.starts_with("/v1/topology") => respond(200, &topology.to_string()),
+        "b" if sent.at_ms >= 200 => refuse(421, "misdirected", "not_applied"),
+        _ => one(),
+    });
+    client.has_discovery = true;
+    for _ in 0..4 {
+        client.incr("k", 1).await.unwrap();
+        sleep(SECOND / 10).await;
+    }
+
+    // Another cluster replaces `b` after 200 ms. The second request reads the topology.
+    assert_eq!(nodes.timeline(), "tunnel@0 tunnel@0 b@100 b@200 tunnel@200 tunnel@300");
+    assert_eq!(nodes.requests()[2].headers[headers::CLUSTER_ID], "ours");
+    let probes = nodes.probes.lock();
+    assert_eq!(probes.iter().filter(|probe| probe.host == "foreign").count(), 1);
+    assert!(probes.iter().all(|probe| !probe.headers.contains_key(AUTHORIZATION)));
+}

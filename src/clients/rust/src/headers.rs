@@ -1,0 +1,24 @@
+//! The names of the HTTP API's own headers.
+
+use std::str::FromStr;
+
+use hyper::header::{HeaderMap, HeaderName};
+
+/// The header that says whether the response came from the cache (RFC 9211).
+pub(crate) const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
+pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-quorate-cluster-id");
+pub(crate) const CLUSTER_TIME: HeaderName = HeaderName::from_static("x-quorate-cluster-time-ms");
+pub(crate) const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
+pub(crate) const FILL: HeaderName = HeaderName::from_static("x-quorate-fill");
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// The header with a key that cannot travel in the path, in base64.
+pub(crate) const KEY: HeaderName = HeaderName::from_static("x-quorate-key");
+/// The header that carries the cursor of a watch (HTML standard, "server-sent events").
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+pub(crate) const STORED: HeaderName = HeaderName::from_static("x-quorate-stored");
+pub(crate) const VALID_UNTIL: HeaderName = HeaderName::from_static("x-quorate-valid-until-ms");
+
+/// Returns the value of a header, or `None` if it is missing or malformed.
+pub(crate) fn parse<T: FromStr>(headers: &HeaderMap, name: &HeaderName) -> Option<T> {
+    headers.get(name)?.to_str().ok()?.parse().ok()
+}

@@ -1,0 +1,66 @@
+//! TLS configurations from PEM files and the system's CAs.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+
+use crate::ClientError;
+
+/// Returns a configuration for [`ClientOptions::tls`](crate::ClientOptions::tls). It trusts the CAs in
+/// `ca_file`, or else the system's. `cert_and_key` names the files of a client certificate and its private
+/// key, for nodes that require one. All files are in PEM format.
+///
+/// # Errors
+/// [`ClientError::Invalid`] if a file cannot be read or used.
+pub fn tls_from_files(
+    ca_file: Option<&Path>,
+    cert_and_key: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, ClientError> {
+    let mut roots = RootCertStore::empty();
+    match ca_file {
+        Some(path) => {
+            for certificate in certificates(path)? {
+                roots.add(certificate).map_err(|error| unusable(path, &error))?;
+            }
+        }
+        None => roots = system_roots(),
+    }
+
+    let Some((cert_file, key_file)) = cert_and_key else {
+        return Ok(Arc::new(trusting(roots).with_no_client_auth()));
+    };
+    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(key_file, &error))?;
+    let config = trusting(roots).with_client_auth_cert(certificates(cert_file)?, key);
+    config.map(Arc::new).map_err(|error| unusable(key_file, &error))
+}
+
+pub(crate) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("ring has the default versions")
+        .with_root_certificates(roots)
+}
+
+pub(crate) fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ClientError> {
+    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let certificates = read.map_err(|error| unusable(path, &error))?;
+    if certificates.is_empty() {
+        return Err(unusable(path, &"it contains no certificate in PEM format"));
+    }
+    Ok(certificates)
+}
+
+fn unusable(path: &Path, reason: &dyn fmt::Display) -> ClientError {
+    ClientError::Invalid(format!("the TLS file {} cannot be used: {reason}", path.display()))
+}
