@@ -31,8 +31,11 @@ export interface Backend {
   /** Returns whether the fill was accepted. */
   fill(key: string, token: string, fill: Fill): Promise<boolean>;
 
-  /** Returns the fencing token, or null if another owner has the lock. With `wait`, it first waits for a while. */
-  acquireLock(claim: Claim, wait?: Wait): Promise<bigint | null>;
+  /**
+   * Returns the fencing token, or null if another owner has the lock. It may first wait for a while, and must do so if
+   * an earlier request has found that the lock `isBusy`.
+   */
+  acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null>;
   /** Returns the fencing token that the owner has now, or null. Any other result than `fence` means a loss. */
   renewLock(claim: Claim, fence: bigint, validUntil: number): Promise<bigint | null>;
   /** Returns whether the owner still had the lock. */

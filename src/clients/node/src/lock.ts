@@ -69,7 +69,7 @@ export class Holder {
 
     for (let attempt = 0; !this.#ended.signal.aborted; attempt++) {
       try {
-        if (await this.#tryToAcquire(isBusy ? { deadline, attempt } : undefined)) return;
+        if (await this.#tryToAcquire({ deadline, attempt }, isBusy)) return;
         isBusy = true;
       } catch (error) {
         if (!(error instanceof CacheUnavailable) || performance.now() >= deadline) throw error;
@@ -83,9 +83,9 @@ export class Holder {
     }
   }
 
-  async #tryToAcquire(wait: Wait | undefined): Promise<boolean> {
+  async #tryToAcquire(wait: Wait, isBusy: boolean): Promise<boolean> {
     let sent = performance.now();
-    let fence = await this.backend.acquireLock(this.#claim, wait);
+    let fence = await this.backend.acquireLock(this.#claim, wait, isBusy);
 
     // The TTL is counted from the request. After a long wait, little of it would be left without a renewal.
     if (fence !== null && performance.now() - sent > this.ttlMs / 3 && !this.#ended.signal.aborted) {

@@ -10,7 +10,7 @@ export const WAIT_SLICE_MS = 1000;
 const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 400;
 
-/** A wait for a lock or a fill lease. `attempt` counts the requests that have found it busy. */
+/** A wait for a lock or a fill lease. `attempt` counts its earlier requests. */
 export type Wait = { deadline: number; attempt: number };
 
 /** Returns the whole milliseconds until the deadline, from 1 to `maxMs`. */

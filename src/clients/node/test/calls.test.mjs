@@ -130,7 +130,7 @@ test("a watch resumes from its cursor, and discards half an event", async (t) =>
   const versions = [];
   for await (const { version } of await connect(t, [broken, healthy]).watch()) if (versions.push(version) === 2) break;
   assert.deepEqual(versions, [1n, 2n]);
-  assert.match(healthy.requests[0].url, /&after=c1&/);
+  assert.equal(healthy.requests[0].headers["last-event-id"], "c1");
 });
 
 test("the token is sent, but never shown", async (t) => {

@@ -51,8 +51,8 @@ export class HttpBackend implements Backend {
     return this.#loading(this.#sendWithToken("PUT", key, token, body));
   }
 
-  async acquireLock({ name, owner, ttlMs }: Claim, wait?: Wait): Promise<bigint | null> {
-    const waitMs = wait && until(wait.deadline, WAIT_SLICE_MS);
+  async acquireLock({ name, owner, ttlMs }: Claim, { deadline }: Wait): Promise<bigint | null> {
+    const waitMs = performance.now() < deadline ? until(deadline, WAIT_SLICE_MS) : 0;
     const message = { ...this.#forLock("PUT", name), body: { owner, ttl_ms: ttlMs }, waitMs, expects: "fence" };
 
     const body = await this.#sendForLock(message, this.dispatcher.limits(), "locked");

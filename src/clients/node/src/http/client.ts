@@ -193,6 +193,8 @@ export class Client extends LoadingCache {
     const limits = this.#dispatcher.limits(options, ["prefix", "after"]);
     const prefix = options.prefix === undefined ? undefined : prefixText(options.prefix);
     const after = options.after === undefined ? undefined : text("after", options.after);
+    if (after !== undefined && !/^[!-~]+$/.test(after)) throw invalid("after", after, "the cursor of an event");
+
     return new ResumingWatch(this.#dispatcher, prefix, after, limits).open();
   }
 

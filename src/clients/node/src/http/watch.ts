@@ -1,6 +1,6 @@
 import { aborted, backoff, onAbort, throwIfAborted } from "../waiting.js";
 import { BACKOFF_FIRST_MS, type Limits } from "./call.js";
-import { bodyOf, type Dispatcher } from "./dispatcher.js";
+import { bodyOf, type Dispatcher, type Message } from "./dispatcher.js";
 import type { Endpoint } from "./endpoint.js";
 import type { EventStream, ServerEvent } from "./events.js";
 import type { Watch, WatchEvent } from "./types.js";
@@ -63,8 +63,10 @@ export class ResumingWatch implements Watch {
   }
 
   async #connect(deadline: number): Promise<void> {
-    const query = { prefix: this.#prefix, after: this.#cursor, progress: `${PROGRESS_MS}ms` };
-    const message = { method: "GET", path: this.#dispatcher.path("watch"), query, progressMs: PROGRESS_MS } as const;
+    const query = { prefix: this.#prefix, progress: `${PROGRESS_MS}ms` };
+    const message: Message = { method: "GET", path: this.#dispatcher.path("watch"), query, progressMs: PROGRESS_MS };
+    if (this.#cursor !== undefined) message.headers = { "Last-Event-ID": this.#cursor };
+
     const reply = await this.#dispatcher.read(message, { ...this.#limits, deadline, signal: this.#closed.signal });
     bodyOf(reply);
 

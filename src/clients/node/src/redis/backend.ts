@@ -102,7 +102,16 @@ export class RedisBackend implements Backend {
     return (await reply) !== null;
   }
 
-  async acquireLock(claim: Claim, wait?: Wait): Promise<bigint | null> {
+  /** A wait needs a connection of its own, so the first request does not wait. */
+  acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null> {
+    return this.#acquire(claim, isBusy ? wait : undefined);
+  }
+
+  renewLock(claim: Claim): Promise<bigint | null> {
+    return this.#acquire(claim);
+  }
+
+  async #acquire(claim: Claim, wait?: Wait): Promise<bigint | null> {
     const name = this.prefix + claim.name;
     // The client may send a command long after its timeout, which would acquire the lock again after the release.
     const onLate = (fence: Integer | null) => {
@@ -111,10 +120,6 @@ export class RedisBackend implements Backend {
 
     const fence = await this.transport.send(name, ["LOCK.ACQUIRE", name, claim.owner, `${claim.ttlMs}`], onLate, wait);
     return fence === null ? null : BigInt(fence);
-  }
-
-  renewLock(claim: Claim): Promise<bigint | null> {
-    return this.acquireLock(claim);
   }
 
   async releaseLock({ name, owner }: Claim): Promise<boolean> {
