@@ -43,8 +43,10 @@ def test_scenario(loop, selected, mode, scenario):
     if not able:
         pytest.skip(f"no selected client has {feature}")
 
-    # The scenarios mostly wait, so the clients run concurrently.
-    loop.run(finish_all([perform(target, scenario) for target in able]))
+    # The scenarios mostly wait, so the clients run concurrently. All nine at once would overload two cores.
+    for is_http in (False, True):
+        if group := [target for target in able if target.is_http == is_http]:
+            loop.run(finish_all([perform(target, scenario) for target in group]))
 
 
 def test_pipelined_renewals_do_not_undo_deletions(loop, selected):

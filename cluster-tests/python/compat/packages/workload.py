@@ -70,16 +70,18 @@ class Workload:
 
     async def progress(self, iterations):
         """Returns when every worker has completed this many further iterations."""
-        goals = {worker: count + iterations for worker, count in self.iterations.items()}
+        before = dict(self.iterations)
 
-        def has_progressed():
+        def has_progressed(count):
             for worker in self.workers:
                 if worker.done():
                     worker.result()
-            return all(self.iterations[worker] >= goal for worker, goal in goals.items())
+            return all(self.iterations[worker] >= before[worker] + count for worker in before)
 
+        # Each iteration is a step of its own, so that only the clients' timeout limits the waits.
         try:
-            await until(has_progressed, f"{iterations} more iterations of every worker")
+            for count in range(1, iterations + 1):
+                await until(lambda: has_progressed(count), "another iteration of every worker")
         except AssertionError as error:
             error.add_note(self.report())
             raise
