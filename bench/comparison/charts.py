@@ -31,24 +31,20 @@ text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 
 
 class Chart:
-    def __init__(self, title, systems, value_width=VALUE_WIDTH, label_width=LABEL_WIDTH):
+    def __init__(self, title, systems, value_width=VALUE_WIDTH, label_width=LABEL_WIDTH, headings=None):
+        """`headings` has the lines above each column. By default, they are a system's product and its setting."""
         self.title, self.systems, self.value_width, self.label_width = title, systems, value_width, label_width
         self.column_width = (WIDTH - 2 * MARGIN - label_width) // len(systems)
         self.elements, self.y = [], MARGIN + 12
-        for column, system in enumerate(systems):
-            product, _, setting = system.removesuffix(HTTP_SUFFIX).partition(", ")
+        headings = headings or [system.split(", ", 1) for system in systems]
+        for column, (product, *settings) in enumerate(headings):
             self.text(self.left(column), product, "heading")
-            self.text(self.left(column), setting, "note", below=16)
-        self.y += 16
+            for line, setting in enumerate(settings, 1):
+                self.text(self.left(column), setting, "note", below=16 * line)
+        self.y += 16 * (max(map(len, headings)) - 1)
 
     def left(self, column):
         return MARGIN + self.label_width + column * self.column_width
-
-    def captions(self, captions):
-        """Adds a line to the heading of each column."""
-        self.y += 16
-        for column, caption in enumerate(captions):
-            self.text(self.left(column), caption, "note")
 
     def text(self, x, content, style="", below=0):
         self.elements.append(f'<text x="{x:.0f}" y="{self.y + below}" class="{style}">{escape(content)}</text>')
@@ -180,8 +176,9 @@ def failover(record):
     if not (systems := tables.PAUSES.systems(record)):
         return None
     systems.sort(key=lambda system: not system.endswith(HTTP_SUFFIX))
-    chart = Chart("Failover of Quorate, and of Valkey with Sentinel", systems, label_width=FAILOVER_LABEL_WIDTH)
-    chart.captions("HTTP client" if system.endswith(HTTP_SUFFIX) else "ioredis" for system in systems)
+    headings = [(system if system.endswith(HTTP_SUFFIX) else f"{system}, ioredis").split(", ") for system in systems]
+    title = "Failover of Quorate, and of Valkey with Sentinel"
+    chart = Chart(title, systems, label_width=FAILOVER_LABEL_WIDTH, headings=headings)
     for heading, table, label in (
         ("Longest pause after a fault of the primary (median)", tables.PAUSES, "{:.2f} s"),
         ("Writes that failed after a timeout of 1 s or with an error (median)", tables.ERRORS, "{:,.0f}"),
@@ -196,14 +193,16 @@ def failover(record):
             "per second to the node that fails.",
             "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost.",
             source(record),
-            *(f"{later_columns(run, systems)}: {source(run)}" for run in record.later_runs()),
+            *(f"{later_columns(record, run, systems)}: {source(run)}" for run in record.later_runs()),
         ]
     )
 
 
-def later_columns(run, systems):
+def later_columns(record, run, systems):
+    """Names the columns of an appended run, and warns if its machine differs from that of the others."""
     numbers = [str(number) for number, system in enumerate(systems, 1) if system in run.header["systems"]]
-    return f"Column{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}"
+    is_same_cpu = run.header["machines"][0]["cpu"] == record.header["machines"][0]["cpu"]
+    return f"Column{'s' if len(numbers) > 1 else ''} {', '.join(numbers)}{'' if is_same_cpu else ', on another CPU'}"
 
 
 def throughput_by_nodes(record, profile):
