@@ -94,3 +94,20 @@ async fn stopping_ends_connections_over_tls_too() {
     assert_eq!(idle.read(&mut [0; 1]).await.unwrap_or(0), 0);
     assert_eq!(silent.read(&mut [0; 1]).await.unwrap_or(0), 0);
 }
+
+/// Regression test: the command sent its second request, with the token, to that node without TLS.
+#[tokio::test(flavor = "multi_thread")]
+async fn command_for_another_node_keeps_using_tls() {
+    let certs = Certs::new();
+    let cluster = single(&certs).await;
+
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(["log", "level", "--node", "1", "--ca-file"]).arg(certs.file("ca.pem"));
+    command.args(["--endpoint", &format!("https://{}", cluster.servers[0].http)]);
+    let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+
+    // A node inside a test has no log filter, so only the way in which the request fails is of interest.
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() || error.contains("filter"), "{error}");
+    cluster.stop().await;
+}

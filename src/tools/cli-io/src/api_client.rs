@@ -80,6 +80,8 @@ impl CliRequest {
 pub struct CliResponse {
     /// The body of the response.
     pub body: Bytes,
+    /// The endpoint that has responded.
+    pub endpoint: String,
 }
 
 impl CliResponse {
@@ -179,7 +181,7 @@ impl ApiClient {
     pub async fn call(&self, request: CliRequest) -> Result<CliResponse, Failure> {
         let CliRequest { request, is_write, about } = request;
         let response = self.client.call(&request).await.map_err(|error| failure(error, is_write, &about))?;
-        Ok(CliResponse { body: response.body })
+        Ok(CliResponse { body: response.body, endpoint: response.endpoint })
     }
 }
 

@@ -43,12 +43,15 @@ fn request(filter: Option<String>) -> CliRequest {
 }
 
 async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Failure> {
-    let nodes = CliRequest::get("/v1/cluster/nodes");
-    let nodes: Vec<NodeView> = session.client.call(nodes).await?.rows("nodes")?;
+    let response = session.client.call(CliRequest::get("/v1/cluster/nodes")).await?;
+    let nodes: Vec<NodeView> = response.rows("nodes")?;
     let target = nodes.into_iter().find(|view| view.id == node).ok_or_else(|| {
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))
     })?;
-    let endpoint = parse_endpoint(&target.http)
+
+    // A node's address has no scheme. Keeping that of the given endpoint never exposes the token.
+    let scheme = if response.endpoint.starts_with("https://") { "https" } else { "http" };
+    let endpoint = parse_endpoint(&format!("{scheme}://{}", target.http))
         .map_err(|error| Failure::error("Invalid node address", error.to_string()))?;
     Ok(session.client.for_endpoint(endpoint))
 }
