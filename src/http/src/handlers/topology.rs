@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use axum::extract::State;
 use quorate_api::error::Error;
 use quorate_api::types::SlotRange;
+use quorate_node::PeerState;
 use quorate_primitives::{GroupId, NodeId};
-use quorate_transport::peer::PeerState;
 use serde::Serialize;
 
 use crate::AppState;
