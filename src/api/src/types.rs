@@ -459,8 +459,10 @@ pub struct NodeView {
 pub struct LinkView {
     /// The peer.
     pub to: NodeId,
-    /// The round trip of the link, in ms; `None` if it is broken.
+    /// The round trip of the link, in ms; `None` if it is broken or narrow.
     pub round_trip_ms: Option<u32>,
+    /// Whether the link carries probes but not data, because it drops large packets or lacks bandwidth.
+    pub is_narrow: bool,
     /// The node that relays the messages to the peer, if any.
     pub relay: Option<NodeId>,
     /// Whether messages reach the peer by any route.

@@ -148,8 +148,11 @@ fn term_without_lease(group: &Group) -> Option<u64> {
 
 /// Returns whether a quorum's acknowledgements take longer than the lease, so that waiting cannot renew it.
 fn is_too_slow_for_a_lease(group: &Group, connectivity: &Connectivity) -> bool {
-    let round_trip_ms = connectivity.quorum_round_trip_ms(group.node, &group.status().voters());
-    round_trip_ms.is_some_and(|ms| u128::from(ms) >= group.leadership.lease().as_millis())
+    let voters = group.status().voters();
+    match connectivity.quorum_round_trip_ms(group.node, &voters) {
+        Some(ms) => u128::from(ms) >= group.leadership.lease().as_millis(),
+        None => connectivity.has_narrow_link(group.node, &voters),
+    }
 }
 
 /// Returns another voter whose links are fast enough to keep a lease valid.

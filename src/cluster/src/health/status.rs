@@ -90,17 +90,21 @@ impl Status {
     /// Returns the direct links from this node that are broken or slow.
     fn impaired_links(&self) -> Vec<LinkView> {
         let transport = &self.storage.transport;
+        let connectivity = transport.connectivity();
         let mut impaired = Vec::new();
         for (to, PeerLink { route, direct_ms, round_trip_ms, .. }) in transport.links() {
             // A peer that has just started has not been probed yet.
             let in_state = transport.health(to).map(|health| health.time_in_state()).unwrap_or_default();
-            let is_broken = route != Route::Direct
+            let is_narrow = connectivity.has_narrow_link(self.storage.id, &BTreeSet::from([to]));
+            let is_broken = is_narrow
+                || route != Route::Direct
                 || transport.unreachable_for(to).min(in_state) >= transport.scaled(LINK_BROKEN_AFTER);
             if direct_ms.map_or(is_broken, |ms| ms > ROUND_TRIP_SLOW_MS) {
                 let relay = if let Route::Relay(via) = route { Some(via) } else { None };
                 impaired.push(LinkView {
                     to,
                     round_trip_ms: direct_ms,
+                    is_narrow,
                     relay,
                     is_reachable: round_trip_ms.is_some(),
                 });

@@ -153,8 +153,18 @@ impl Election {
         last_leader
     }
 
+    /// Returns whether a leader's node is down, or as good as down. A few bytes keep arriving over narrow
+    /// links, so such a leader seems alive although it can commit nothing. It is replaced only if another
+    /// voter has better links, because elections would not help if all links were narrow.
     fn is_gone(&self, node: NodeId) -> bool {
-        self.transport.health(node).as_ref().is_some_and(Health::is_gone)
+        if self.transport.health(node).as_ref().is_some_and(Health::is_gone) {
+            return true;
+        }
+
+        self.transport.has_only_a_narrow_link_to(node) && {
+            let voters = metrics_of(&self.raft).membership_config.voter_ids().collect();
+            self.transport.connectivity().is_impaired(node, &voters)
+        }
     }
 
     fn may_campaign(&self) -> bool {

@@ -41,6 +41,8 @@ pub(super) enum CloseReason {
     ResponsesFull,
     #[error("closed by this node")]
     ClosedHere,
+    #[error("it has stopped carrying calls, although the peer runs")]
+    Stuck,
     #[error("replaced by a connection over another route")]
     Rerouted,
 }
@@ -53,8 +55,8 @@ pub(super) trait ConnectionEnd: Sync {
     fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason>;
     /// Queues a keepalive, unless other frames are queued.
     fn keepalive(&self);
-    /// Records that bytes arrived.
-    fn record_contact(&self);
+    /// Records that this many bytes arrived.
+    fn record_contact(&self, bytes: usize);
     /// Records that a fragment with this call number arrived.
     fn record_fragment(&self, _call: u64) {}
     /// Handles one frame.
@@ -128,7 +130,7 @@ async fn read_all(
         let bytes = reader.fill(input).await?;
         context.counters.bytes_in.add(bytes);
         contact.store(true, Ordering::Relaxed);
-        end.record_contact();
+        end.record_contact(bytes);
     }
 }
 

@@ -200,16 +200,22 @@ async fn send_call(
     sent: &mut bool,
 ) -> Result<Bytes, CallError> {
     let dialled = dial(context, &FirstHop::direct(addr), FrameKind::Hello, hello).await;
-    let dialled = dialled.map_err(|failure| failure.error)?;
-    let Dialled { mut stream, mut reader, .. } = dialled;
+    let mut dialled = dialled.map_err(|failure| failure.error)?;
+
     *sent = true;
-    let call = PeerFrame { kind: FrameKind::Call, service, call: 1, body };
+    exchange(&mut dialled, addr, PeerFrame { kind: FrameKind::Call, service, call: 1, body }).await
+}
+
+/// Sends one call on a connection that no link uses, and waits for its response.
+pub(super) async fn exchange(dialled: &mut Dialled, addr: &str, call: PeerFrame) -> Result<Bytes, CallError> {
+    let Dialled { stream, reader, .. } = dialled;
     let lost = |error: CloseReason| CallError::Lost(format!("{addr}: {error}"));
     stream.write_all(&call.to_bytes()).await.map_err(|error| lost(error.into()))?;
     stream.flush().await.map_err(|error| lost(error.into()))?;
+
     let mut reassembly = Reassembly::default();
     loop {
-        let frame = reader.read(&mut stream, FRAME_BYTES_MAX).await.map_err(lost)?;
+        let frame = reader.read(stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
             // The peer treats this connection like a link, and sends statuses on it if it suspects this node.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::context::{LastContact, TransportContext};
+use super::echo::Traffic;
 use super::failure_detector_state::{Health, PeerState};
 use super::liveness::is_recent;
 use super::shared_state::TransportShared;
@@ -31,6 +32,7 @@ pub(super) struct FailureDetector {
     /// Whether the peer's state is `Alive`. Lets reads from the connection skip the lock.
     alive: AtomicBool,
     health: Mutex<Health>,
+    pub(super) traffic: Traffic,
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +56,7 @@ impl FailureDetector {
             fresh: AtomicBool::new(false),
             alive: AtomicBool::new(false),
             health,
+            traffic: Traffic::default(),
         }
     }
 

@@ -50,10 +50,12 @@ pub(super) enum FrameKind {
     /// Lists the nodes that have run in two processes. It replaces `Welcome` if the dialling end is one of
     /// them.
     DuplicatedNodes,
+    /// A call that tests the connection. The transport itself responds, with the same body.
+    Echo,
 }
 
 impl FrameKind {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -73,6 +75,7 @@ impl FrameKind {
         Self::Challenge,
         Self::ChallengeResponse,
         Self::DuplicatedNodes,
+        Self::Echo,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {

@@ -322,6 +322,7 @@ impl InboundConnection {
         let status = context.status.receive(self.node, self.lane, true, body)?;
         if let Some(detector) = self.shared.peers.detector(self.node) {
             detector.record_status(context, status.flags.is_stalled, status.excused);
+            detector.traffic.record_status(context, status.flags.arrived, status.flags.is_stalled);
         } else if self.lane == Lane::Liveness && context.is_same_cluster(cluster) {
             self.outbox.send_status(context.status.respond_to(&status));
         }
@@ -365,16 +366,20 @@ impl ConnectionEnd for InboundConnection {
         self.outbox.signal(FrameKind::Keepalive);
     }
 
-    fn record_contact(&self) {
+    fn record_contact(&self, bytes: usize) {
         // The liveness lane also works while the peer cannot handle calls.
         if self.lane != Lane::Liveness {
-            self.shared.record_contact(self.node);
+            self.shared.record_contact(self.node, self.lane, bytes);
         }
     }
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
         match frame.kind {
             FrameKind::Call if self.lane != Lane::Liveness => {}
+            FrameKind::Echo => {
+                Responder::peer(Arc::clone(&self.outbox), frame.call).send(frame.body);
+                return Ok(());
+            }
             FrameKind::Status => return self.receive_status(frame.body),
             FrameKind::Cluster => return self.joined(&frame.body),
             FrameKind::ChallengeResponse => {

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use super::connection::{CloseReason, drive};
 use super::context::{TransportContext, stopped};
 use super::dial::{Dialled, FirstHop, NoConnection, dial};
+use super::echo::{EchoState, EchoTimer, Observation};
 use super::failure_detector::FailureDetector;
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::Hello;
@@ -75,6 +76,8 @@ pub(super) struct Link {
     state: Mutex<LinkState>,
     wake: Notify,
     offered: Notify,
+    /// Ends the open connection. Its writer cannot do that, because it may be waiting for the socket.
+    stuck: Notify,
     stop: watch::Sender<bool>,
 }
 
@@ -96,6 +99,7 @@ impl Link {
             announced: 0,
             offer: None,
             must_redial: false,
+            echo: EchoTimer::default(),
             has_delivered: false,
         };
         Self {
@@ -108,6 +112,7 @@ impl Link {
             state: Mutex::new(state),
             wake: Notify::new(),
             offered: Notify::new(),
+            stuck: Notify::new(),
             stop: watch::Sender::new(false),
         }
     }
@@ -145,6 +150,39 @@ impl Link {
     pub(super) fn redial(&self) {
         self.state.lock().must_redial = true;
         self.wake.notify_one();
+    }
+
+    /// Ends one heartbeat interval. Sends an echo if calls get no response, and reopens the connection if
+    /// that echo is overdue. Returns whether it was.
+    ///
+    /// `is_excused` says that something other than this connection would explain a delay.
+    pub(super) fn check_echo(&self, is_excused: bool) -> bool {
+        let round_trip = self.context.round_trip_intervals(self.node);
+        let arrived_bytes = self.detector.traffic.arrived_bytes(self.lane);
+        let mut state = self.state.lock();
+        if state.phase != LinkPhase::Connected {
+            return false;
+        }
+
+        let last_call = state.last_call;
+        match state.echo.tick(Observation { last_call, arrived_bytes, round_trip, is_excused }) {
+            EchoState::NotNeeded => {}
+            EchoState::Due => {
+                state.last_call += 1;
+                let echo =
+                    PeerFrame { call: state.last_call, ..PeerFrame::control(FrameKind::Echo, Bytes::new()) };
+                // If the queue is full, the response to any of its calls serves the same purpose.
+                let _ = state.queue.push(echo);
+                self.wake.notify_one();
+            }
+            // Only the peer's statuses show whether it is paused, and how much it has received.
+            EchoState::Awaited => self.detector.monitor(&self.context),
+            EchoState::Overdue => {
+                self.stuck.notify_waiters();
+                return true;
+            }
+        }
+        false
     }
 
     /// Queues a call, and starts to connect if the link is idle.
@@ -355,6 +393,7 @@ impl Link {
             biased;
             ended = drive(&mut dialled.stream, &mut dialled.reader, self, &self.context) => (ended, None),
             replacement = poll_only_when_woken(self.replacement(source)) => (CloseReason::Rerouted, Some(replacement)),
+            () = poll_only_when_woken(self.stuck.notified()) => (CloseReason::Stuck, None),
         };
         tracing::warn!(node = self.node, %source, lane = ?self.lane, %ended, "lost connection to peer");
         if self.lane == Lane::Liveness {
@@ -411,6 +450,7 @@ impl Link {
         }
         state.phase = phase;
         state.queue.clear();
+        state.echo = EchoTimer::after(state.last_call);
         state.pending.fail_all(reason, unsent);
     }
 
@@ -449,9 +489,10 @@ impl super::connection::ConnectionEnd for Link {
         }
     }
 
-    fn record_contact(&self) {
+    fn record_contact(&self, bytes: usize) {
         // The liveness lane also works while the peer cannot handle calls.
         if self.lane != Lane::Liveness {
+            self.detector.traffic.record_responses(self.lane, bytes);
             self.detector.record_contact(&self.context);
         }
     }
@@ -467,12 +508,18 @@ impl super::connection::ConnectionEnd for Link {
             FrameKind::Response | FrameKind::Dropped => {
                 let mut state = self.state.lock();
                 state.has_delivered = true;
+                state.echo.record_response(frame.call);
                 state.pending.finish(frame.call, result_of(frame));
             }
             FrameKind::Pong => self.state.lock().has_delivered = true,
             FrameKind::Status => {
                 let status = self.context.status.receive(self.node, self.lane, false, frame.body)?;
                 self.detector.record_status(&self.context, status.flags.is_stalled, status.excused);
+                self.detector.traffic.record_status(
+                    &self.context,
+                    status.flags.arrived,
+                    status.flags.is_stalled,
+                );
             }
             FrameKind::Challenge => {
                 self.state.lock().queue.push_first(quarantine::respond(&self.context, &frame));
@@ -510,6 +557,7 @@ struct LinkState {
     /// The latest connection that the peer has opened in reverse, until the link uses it.
     offer: Option<Dialled>,
     must_redial: bool,
+    echo: EchoTimer,
     /// Whether a response or a pong has arrived. A keepalive would prove only one direction.
     has_delivered: bool,
 }

@@ -4,8 +4,8 @@
 //! by call id and coalesced into few writes. If a call never left this node, the caller gets
 //! [`CallError::NotSent`]; only then is it safe to retry elsewhere.
 //!
-//! If the direct link to a peer is broken or slow, the connections take another [`Route`]. Callers notice
-//! that only as a broken connection.
+//! If the direct link to a peer is broken, slow or [narrow](PeerLink::is_narrow), the connections take
+//! another [`Route`]. Callers notice that only as a broken connection.
 //!
 //! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
@@ -19,10 +19,12 @@
 //! - Nodes of different clusters never exchange a call once both know their cluster.
 //! - A node that is found to run in two processes at once is refused for good.
 
+mod burst;
 mod connection;
 mod context;
 mod dial;
 mod duplicate;
+mod echo;
 mod failure_detector;
 pub mod failure_detector_state;
 mod fragment;
@@ -352,6 +354,12 @@ impl Transport {
         self.shared.context.heartbeat * self.shared.context.status.routes().unreachable_for(node)
     }
 
+    /// Returns whether the direct link to a peer is [narrow](PeerLink::is_narrow), and no way around it has
+    /// been found. Calls then still use that link, but may wait for a long time behind other data.
+    pub fn has_only_a_narrow_link_to(&self, node: NodeId) -> bool {
+        self.shared.context.status.routes().has_only_a_narrow_link_to(node)
+    }
+
     /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at
     /// most [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
     pub fn round_trip(&self, node: NodeId) -> Duration {
@@ -435,7 +443,7 @@ impl Transport {
     }
 
     /// Returns a receiver that changes whenever the state of a peer changes, or [`Self::reaches`] becomes
-    /// false.
+    /// false. It also changes periodically while [`Self::has_only_a_narrow_link_to`] is true of any peer.
     pub fn watch_health(&self) -> watch::Receiver<u64> {
         self.shared.context.watch_health()
     }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::limits::scaled;
+use crate::limits::{ROUND_TRIP_SLOW_MS, scaled};
 
 /// The timeout of one attempt to connect, including hello and welcome, in addition to [`DIAL_ROUND_TRIPS`].
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,6 +59,25 @@ pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
 /// A peer's report is dropped after this many intervals, before a node would reroute because of a silent
 /// peer.
 pub(super) const REPORT_AGE_MAX: u32 = PROBES_MISSED_MAX + REROUTE_AFTER - 1;
+/// An echo is overdue after this many intervals, in addition to [`BURST_ROUND_TRIPS`]. A paused peer is
+/// noticed earlier, and so is a stall.
+pub(super) const ECHO_OVERDUE_AFTER: u32 = 5;
+/// The bytes with which a link is tested, in each direction. A connection that carries as many before its
+/// echo is overdue works normally. That rate is lower than the test's, so a link that has passed the test is
+/// not found at fault again.
+pub(super) const BURST_BYTES: usize = 64 << 10;
+/// The bytes that must cross a link before the whole burst is sent. They fill two packets.
+pub(super) const BURST_FIRST_BYTES: usize = 4 << 10;
+/// The time in which a burst must return, in addition to [`BURST_ROUND_TRIPS`].
+pub(super) const BURST_TIMEOUT: Duration = Duration::from_millis(ROUND_TRIP_SLOW_MS as u64);
+/// The time in which the connection for a burst must be open, in addition to [`BURST_ROUND_TRIPS`].
+pub(super) const BURST_DIAL_TIMEOUT: Duration = Duration::from_millis(700);
+/// The round trips that TCP's slow start needs for [`BURST_BYTES`], there and back.
+pub(super) const BURST_ROUND_TRIPS: u32 = 5;
+/// The intervals between two tests of a link that has not passed.
+pub(super) const BURST_REPEATED_AFTER: u32 = 30;
+/// A narrow link counts as the only route after this many intervals, in which a relay would have been chosen.
+pub(super) const NO_OTHER_ROUTE_AFTER: u32 = REROUTE_AFTER + 2;
 /// The round trip of a link is the median of this many probes.
 pub(super) const ROUND_TRIP_SAMPLES: usize = 9;
 /// Peers are told of a new round trip if it differs by this many ms and an eighth.

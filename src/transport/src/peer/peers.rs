@@ -15,7 +15,7 @@ use super::link::{Link, Source};
 use super::routes::Route;
 use super::stats::PeerStats;
 use super::status::StatusFlags;
-use super::{CallError, Lane};
+use super::{CallError, Lane, burst};
 
 #[derive(Debug)]
 struct Peer {
@@ -53,6 +53,18 @@ impl Peer {
     fn set_source(&self, source: &Source) {
         self.control.set_source(source);
         self.bulk.set_source(source);
+    }
+
+    /// Reopens the connections that no longer carry their calls, and reports that to the route table.
+    fn check_echoes(&self, context: &TransportContext, node: NodeId) {
+        let is_excused = self.detector.traffic.is_either_end_stalled(context)
+            || !context.status.routes().expects_echoes(node);
+
+        for link in [&self.control, &self.bulk] {
+            if link.check_echo(is_excused) {
+                context.status.routes().record_overdue_echo(node);
+            }
+        }
     }
 
     fn close(&self, reason: &str) {
@@ -140,11 +152,13 @@ impl Peers {
     /// also be sent on the connections that the peer has opened.
     pub(super) fn send_statuses(
         &self,
-        context: &TransportContext,
+        context: &Arc<TransportContext>,
         is_stalled: bool,
     ) -> Vec<(NodeId, PeerFrame)> {
         let peers = self.0.read();
         for (&node, peer) in peers.iter() {
+            peer.check_echoes(context, node);
+
             // A lane that cannot connect needs another route, however well the other one works.
             if peer.control.take_delivery() && !peer.bulk.is_down() {
                 context.status.routes().record_delivery(node);
@@ -155,14 +169,26 @@ impl Peers {
                 context.status.routes().expect_status_in(node, intervals);
             }
         }
+
         context.status.tick();
+        if context.status.routes().is_narrow_link_notice_due() {
+            context.health_changed();
+        }
+
         let mut copies = Vec::new();
         for (&node, peer) in peers.iter() {
-            let routes = context.status.routes();
+            let mut routes = context.status.routes();
+            let starts_burst = routes.start_burst_if_due(node);
             let route = routes.link(node).route;
             let is_doubtful = routes.is_doubtful(node);
             let wants_full_rate = routes.wants_full_rate(node) || peer.detector.wants_full_rate(context);
             drop(routes);
+
+            if starts_burst {
+                let detector = Arc::clone(&peer.detector);
+                context.spawn(burst::test_link(Arc::clone(context), detector, node, peer.addr.clone()));
+            }
+
             match route {
                 Route::Direct => peer.set_source(&Source::Dial(FirstHop::direct(&peer.addr))),
                 Route::Relay(via) => {
@@ -174,8 +200,14 @@ impl Peers {
             if route != Route::Direct {
                 peer.control.connect();
             }
+
             let wants_pong = is_doubtful || peer.detector.wants_pong();
-            let flags = StatusFlags { is_stalled, wants_full_rate, wants_pong };
+            let flags = StatusFlags {
+                is_stalled,
+                wants_full_rate,
+                wants_pong,
+                arrived: peer.detector.traffic.report(),
+            };
             let Some(status) = context.status.next_for(node, flags) else { continue };
             peer.liveness.send_status(&status);
             if is_doubtful {

@@ -7,6 +7,10 @@
 //! in heartbeats, so a process pause of any length counts as one, and breaks no link. Only the evidence that
 //! a link works ages by the clock, so a node that has been paused confirms none. Routes affect only
 //! availability.
+//!
+//! A link can also pass those probes and yet carry no data. An overdue echo ([`super::echo`]) raises that
+//! suspicion, and a burst of full packets ([`super::burst`]) decides it. Both ends then treat the link as
+//! broken, except that they keep using it if there is no other route.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -15,10 +19,10 @@ use quorate_primitives::{NodeId, mutant};
 use serde::{Deserialize, Serialize};
 
 use super::options::{
-    PROBES_MISSED_MAX, REPORT_AGE_MAX, REROUTE_AFTER, RETURN_TO_DIRECT_AFTER, ROUND_TRIP_JITTER_MS,
-    ROUND_TRIP_SAMPLES,
+    BURST_REPEATED_AFTER, NO_OTHER_ROUTE_AFTER, PROBES_MISSED_MAX, REPORT_AGE_MAX, REROUTE_AFTER,
+    RETURN_TO_DIRECT_AFTER, ROUND_TRIP_JITTER_MS, ROUND_TRIP_SAMPLES,
 };
-use crate::limits::ROUND_TRIP_SLOW_MS;
+use crate::limits::{ROUND_TRIP_ADAPTED_MS_MAX, ROUND_TRIP_SLOW_MS};
 
 /// How the connections to a peer are opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,13 +41,38 @@ pub enum Route {
 pub struct PeerLink {
     /// The route in use.
     pub route: Route,
-    /// The round trip of a direct connection, in ms. `None` if its probes get no response.
+    /// The round trip of a direct connection, in ms. `None` if its probes get no response, or either
+    /// end has found it narrow.
     pub direct_ms: Option<u32>,
     /// The round trip over `route`, in ms. `None` if no route works.
     pub round_trip_ms: Option<u32>,
     /// Whether the direct link is probed at the full rate, and has worked a moment ago. Otherwise it may have
     /// been broken for a while, and is no hop for a new route.
     pub is_monitored: bool,
+    /// Whether this node has found that the direct link carries probes, but not a burst of full packets. It
+    /// drops large packets, or has too little bandwidth.
+    pub is_narrow: bool,
+    /// How often an echo to the peer has been overdue. A change makes the peer test its end of the route.
+    pub overdue_echoes: u32,
+}
+
+/// The result of testing a direct link with a burst of full packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum BurstResult {
+    Passed,
+    Failed,
+    /// The test says nothing about the link, because a node was stalled, paused or not listening.
+    Inconclusive,
+}
+
+/// When a direct link is tested next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum NextBurst {
+    #[default]
+    NotNeeded,
+    /// The test starts after this many intervals, or later when the link's probes get responses.
+    After(u32),
+    Running,
 }
 
 impl PeerLink {
@@ -89,9 +118,46 @@ struct PeerPath {
     outdone_for: u32,
     /// The consecutive intervals in which no route worked.
     unreachable_for: u32,
+    next_burst: NextBurst,
+    /// Whether the direct link has carried a burst since its probes last failed.
+    has_passed_burst: bool,
+    /// The consecutive intervals in which a narrow direct link has been in use.
+    narrow_for: u32,
 }
 
 impl PeerPath {
+    /// Returns the round trip of the direct link's probes, in ms, or `None` if they get no response.
+    fn probed_ms(&self) -> Option<u32> {
+        median(&self.samples).filter(|_| self.silent_for < PROBES_MISSED_MAX)
+    }
+
+    /// Returns whether either end has found the link narrow. `node` is this node.
+    fn is_narrow(&self, node: NodeId) -> bool {
+        let reported = self.recent_report().and_then(|report| report.get(&node));
+        self.link.is_narrow || reported.is_some_and(|link| link.is_narrow)
+    }
+
+    /// Schedules a test of the direct link, unless one is already scheduled.
+    fn request_burst(&mut self) {
+        if self.next_burst == NextBurst::NotNeeded {
+            self.next_burst = NextBurst::After(0);
+        }
+    }
+
+    /// Ends one heartbeat interval of the tests of the direct link.
+    fn schedule_burst(&mut self, probes_work: bool) {
+        if let NextBurst::After(intervals) = &mut self.next_burst {
+            *intervals = intervals.saturating_sub(1);
+        }
+
+        // A link that stays silent is simply broken. Calling it narrow would rule out a reverse connection.
+        self.link.is_narrow &= self.silent_for < BURST_REPEATED_AFTER;
+        self.has_passed_burst &= probes_work;
+        if self.link.route != Route::Direct && !self.has_passed_burst {
+            self.request_burst();
+        }
+    }
+
     fn recent_report(&self) -> Option<&LinkReport> {
         self.report.as_ref().filter(|_| self.report_age <= REPORT_AGE_MAX)
     }
@@ -141,9 +207,125 @@ impl RouteTable {
         path.excused = excused;
         path.has_full_rate = excused == 0;
         path.report_age = 0;
-        if let Some(report) = report {
-            path.impaired = report.iter().filter(|(_, link)| link.is_impaired()).map(|(&to, _)| to).collect();
-            path.report = Some(report);
+
+        let Some(report) = report else { return };
+        let before = path.report.as_ref().and_then(|report| report.get(&self.node)).copied();
+        let now = report.get(&self.node).copied();
+        path.impaired = report.iter().filter(|(_, link)| link.is_impaired()).map(|(&to, _)| to).collect();
+        path.report = Some(report);
+
+        // The peer can test only the links that it connects over. This node tests the rest of its route.
+        if let Some((before, now)) = before.zip(now)
+            && now.overdue_echoes > before.overdue_echoes
+        {
+            match now.route {
+                Route::Direct => {}
+                Route::Relay(via) => self.request_burst(via),
+                Route::Reverse => self.test_first_hop_to(peer),
+            }
+        }
+    }
+
+    /// Returns whether a late echo from a peer would be the fault of its connection. It is not if the peer is
+    /// paused or cut off. On a link that is known to be narrow, a new connection would only lose the data
+    /// that has crossed so far.
+    pub(super) fn expects_echoes(&self, peer: NodeId) -> bool {
+        let link = self.link(peer);
+        link.round_trip_ms.is_some() && !self.uses_narrow_link(link.route, peer)
+    }
+
+    /// Records that a connection to a peer has stopped carrying its calls.
+    pub(super) fn record_overdue_echo(&mut self, peer: NodeId) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.link.overdue_echoes = path.link.overdue_echoes.saturating_add(1);
+        }
+        self.test_first_hop_to(peer);
+    }
+
+    fn test_first_hop_to(&mut self, peer: NodeId) {
+        match self.link(peer).route {
+            Route::Direct => self.request_burst(peer),
+            Route::Relay(via) => self.request_burst(via),
+            Route::Reverse => {}
+        }
+    }
+
+    fn request_burst(&mut self, peer: NodeId) {
+        if let Some(path) = self.peers.get_mut(&peer) {
+            path.request_burst();
+        }
+    }
+
+    /// Returns whether the caller must now test the direct link to a peer, and then call
+    /// [`Self::record_burst`].
+    pub(super) fn start_burst_if_due(&mut self, peer: NodeId) -> bool {
+        let Some(path) = self.peers.get_mut(&peer) else { return false };
+        let is_due = path.next_burst == NextBurst::After(0) && path.probed_ms().is_some();
+        if is_due {
+            path.next_burst = NextBurst::Running;
+        }
+        is_due
+    }
+
+    pub(super) fn record_burst(&mut self, peer: NodeId, result: BurstResult) {
+        let Some(path) = self.peers.get_mut(&peer) else { return };
+        let was_narrow = path.link.is_narrow;
+        path.has_passed_burst = result == BurstResult::Passed;
+        (path.link.is_narrow, path.next_burst) = match result {
+            BurstResult::Passed => (false, NextBurst::NotNeeded),
+            BurstResult::Failed => (true, NextBurst::After(BURST_REPEATED_AFTER)),
+            BurstResult::Inconclusive => (was_narrow, NextBurst::After(REROUTE_AFTER)),
+        };
+
+        // The fault may be in this node's own interface. Testing its other links now avoids trying one
+        // relay after another.
+        if result == BurstResult::Failed && !was_narrow {
+            for path in self.peers.values_mut() {
+                path.request_burst();
+            }
+        }
+    }
+
+    /// Returns whether a probe of the direct link has got a response in this interval or the last.
+    pub(super) fn has_fresh_probe(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|path| path.silent_for <= 1)
+    }
+
+    /// Returns the shortest recent round trip of the direct link's probes, which has the least queueing in
+    /// it.
+    pub(super) fn probed_round_trip(&self, peer: NodeId) -> Duration {
+        let shortest_ms = self.peers.get(&peer).and_then(|path| path.samples.iter().min().copied());
+        Duration::from_millis(shortest_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
+    }
+
+    pub(super) fn has_only_a_narrow_link_to(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|path| path.narrow_for >= NO_OTHER_ROUTE_AFTER)
+    }
+
+    /// Returns whether the layers above should look at the narrow links again. They do so periodically,
+    /// because their decisions also depend on reports that may arrive later.
+    pub(super) fn is_narrow_link_notice_due(&self) -> bool {
+        self.peers
+            .values()
+            .any(|path| path.narrow_for > 0 && path.narrow_for.is_multiple_of(NO_OTHER_ROUTE_AFTER))
+    }
+
+    fn is_narrow(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|path| path.is_narrow(self.node))
+    }
+
+    /// Returns whether a route to a peer crosses a link that either of its ends has found narrow.
+    fn uses_narrow_link(&self, route: Route, peer: NodeId) -> bool {
+        let reports_narrow = |from, to| self.reported(from, to).is_some_and(|link| link.is_narrow);
+        match route {
+            Route::Direct => self.is_narrow(peer),
+            Route::Relay(via) => {
+                self.is_narrow(via) || reports_narrow(via, peer) || reports_narrow(peer, via)
+            }
+            Route::Reverse => {
+                self.is_narrow(peer)
+                    && self.reported(peer, self.node).is_some_and(|link| link.route == Route::Direct)
+            }
         }
     }
 
@@ -181,6 +363,7 @@ impl RouteTable {
         !self.peers.keys().eq(report.keys())
             || self.peers.values().zip(report).any(|(PeerPath { link, .. }, (peer, before))| {
                 (link.route, link.is_impaired()) != (before.route, before.is_impaired())
+                    || (link.is_narrow, link.overdue_echoes) != (before.is_narrow, before.overdue_echoes)
                     || differs(link.direct_ms, before.direct_ms)
                     || differs(link.round_trip_ms, before.round_trip_ms)
                     || link.is_monitored != before.is_monitored
@@ -194,10 +377,18 @@ impl RouteTable {
         self.doubtful.clear();
         self.sought.clear();
         for (&peer, path) in &mut self.peers {
-            path.link.direct_ms = median(&path.samples).filter(|_| path.silent_for < PROBES_MISSED_MAX);
+            let probed_ms = path.probed_ms();
+            path.schedule_burst(probed_ms.is_some());
+
+            let is_narrow = path.is_narrow(self.node);
+            let is_narrow_and_used = is_narrow && path.link.route == Route::Direct;
+            path.narrow_for = if is_narrow_and_used { path.narrow_for.saturating_add(1) } else { 0 };
+            path.link.direct_ms = probed_ms.filter(|_| !is_narrow);
+
             // Pauses of either node inflate most samples, but not the smallest.
             let round_trip = Duration::from_millis(path.samples.iter().min().map_or(0, |&ms| ms.into()));
             path.link.is_monitored = path.has_full_rate && has_recent_echo(peer, round_trip);
+
             path.delivers_for = path.delivers_for.saturating_sub(1);
             if path.excused > 0 {
                 path.excused -= 1;
@@ -205,6 +396,7 @@ impl RouteTable {
                 path.silent_for = path.silent_for.saturating_add(1);
                 path.report_age = path.report_age.saturating_add(1);
             }
+
             if path.recent_report().is_some() {
                 self.sought.extend(&path.impaired);
             }
@@ -216,6 +408,7 @@ impl RouteTable {
                 path.unreachable_for = 0;
             }
         }
+
         for peer in self.doubtful.clone() {
             self.choose_route(peer);
         }
@@ -227,7 +420,9 @@ impl RouteTable {
         let current_ms = self.round_trip_over(current, peer);
         let preferred_ms = self.round_trip_over(preferred, peer);
         let path = &self.peers[&peer];
-        let delivers = path.delivers_for > 0;
+
+        // Small responses still cross a narrow link, so they are no reason to stay on it.
+        let delivers = path.delivers_for > 0 && !self.uses_narrow_link(current, peer);
         let is_outdone =
             |ms: Option<u32>| ms.zip(preferred_ms).is_some_and(|(ms, other)| is_far_slower(Some(ms), other));
         let reroute_after = match (current, preferred) {
@@ -241,9 +436,12 @@ impl RouteTable {
             _ if current_ms.is_none() && !delivers => Some(0),
             // A change of route fails the calls in flight, so it must not follow every recovery of a flapping
             // link.
-            (_, Route::Direct) => preferred_ms.map(|_| RETURN_TO_DIRECT_AFTER),
+            (_, Route::Direct) => {
+                preferred_ms.filter(|_| path.has_passed_burst).map(|_| RETURN_TO_DIRECT_AFTER)
+            }
             _ => is_outdone(current_ms).then_some(REROUTE_AFTER),
         };
+
         let reroute_after = reroute_after.filter(|_| preferred != current);
         let outdone_for = if reroute_after.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
         let route = if reroute_after.is_some_and(|reroute_after| outdone_for >= reroute_after) {
@@ -251,7 +449,13 @@ impl RouteTable {
         } else {
             current
         };
-        let round_trip_ms = self.round_trip_over(route, peer);
+
+        // A narrow link that stays in use is slow, but the peer is not unreachable. Otherwise a cluster whose
+        // links are all narrow would stop.
+        let round_trip_ms = match route {
+            Route::Direct if self.is_narrow(peer) => path.probed_ms(),
+            _ => self.round_trip_over(route, peer),
+        };
         let Some(path) = self.peers.get_mut(&peer) else { return };
         path.outdone_for = if route == current { outdone_for } else { 0 };
         path.unreachable_for =
@@ -285,6 +489,10 @@ impl RouteTable {
 
     /// Returns the round trip to `peer` over a route, in ms, or `None` if that route does not work.
     fn round_trip_over(&self, route: Route, peer: NodeId) -> Option<u32> {
+        if self.uses_narrow_link(route, peer) {
+            return None;
+        }
+
         match route {
             Route::Direct => self.link(peer).direct_ms,
             Route::Relay(via) => {
@@ -372,6 +580,13 @@ impl Connectivity {
         self.0.contains_key(&node) && !self.far_faster_than(node, voters).is_empty()
     }
 
+    /// Returns whether either end has found a link between `node` and one of `voters` narrow.
+    pub fn has_narrow_link(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let is_narrow =
+            |from, to| self.0.get(from).and_then(|links| links.get(to)).is_some_and(|link| link.is_narrow);
+        voters.iter().any(|voter| is_narrow(&node, voter) || is_narrow(voter, &node))
+    }
+
     /// Returns whether another node can open a direct connection to `node`. Two nodes without that have no
     /// route to each other, because a relay must connect to one of them.
     pub fn accepts_connections(&self, node: NodeId) -> bool {
@@ -423,6 +638,9 @@ mod tests {
                         let is_connected = direct(node, peer).or(direct(peer, node)).is_some();
                         if is_connected || is_relayed(table.link(peer)) || is_relayed(report[&node]) {
                             table.record_status(peer, 0, Some(report.clone()));
+                        }
+                        if table.start_burst_if_due(peer) {
+                            table.record_burst(peer, BurstResult::Passed);
                         }
                     }
                     table.tick(|_, _| true);

@@ -72,8 +72,9 @@ impl TransportShared {
         self.handler.lock().clone()
     }
 
-    pub(super) fn record_contact(&self, node: NodeId) {
+    pub(super) fn record_contact(&self, node: NodeId, lane: Lane, bytes: usize) {
         if let Some(detector) = self.peers.detector(node) {
+            detector.traffic.record_calls(lane, bytes);
             detector.record_contact(&self.context);
         }
     }

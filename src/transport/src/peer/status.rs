@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Lane;
+use super::echo::ArrivedBytes;
 use super::frame::{FrameError, FrameKind, PeerFrame};
 use super::options::{SLOW_STATUS_HEARTBEATS, echo_age_max};
 use super::routes::{LinkReport, RouteTable};
@@ -39,6 +40,7 @@ pub(super) struct Status {
     report: Option<Bytes>,
 }
 
+/// The part of a status that describes the sender's side of its connections to the receiver.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct StatusFlags {
     /// The sender's process runs, but its event loop does not.
@@ -47,6 +49,9 @@ pub(super) struct StatusFlags {
     pub(super) wants_full_rate: bool,
     /// The sender needs proof that its calls can get a response.
     pub(super) wants_pong: bool,
+    /// The bytes of the receiver's calls that have reached the sender. They show that a late echo only waits
+    /// behind a large value.
+    pub(super) arrived: ArrivedBytes,
 }
 
 /// A time on the clock of one process.

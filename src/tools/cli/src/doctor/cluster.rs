@@ -144,18 +144,25 @@ fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
 fn links(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("links");
     for (node, link) in cluster.impaired_links() {
-        let fault =
-            link.round_trip_ms.map_or("is broken".to_owned(), |ms| format!("has a round trip of {ms} ms"));
+        let fault = match link.round_trip_ms {
+            Some(ms) => format!("has a round trip of {ms} ms"),
+            None if link.is_narrow => "carries probes but not data".to_owned(),
+            None => "is broken".to_owned(),
+        };
         let route = match link.relay {
             Some(relay) => format!("; node {relay} relays its messages"),
             None if !link.is_reachable => "; no other route works".to_owned(),
-            None if link.round_trip_ms.is_none() => {
+            None if link.round_trip_ms.is_none() && !link.is_narrow => {
                 format!("; node {} opens the connections instead", link.to)
             }
             None => String::new(),
         };
         let detail = format!("the link from node {} to node {} {fault}{route}", node.id, link.to);
-        let hint = "check the network and the firewalls between the peer ports of these two nodes";
+        let hint = if link.is_narrow {
+            "check the MTU and the bandwidth between the peer ports of these two nodes"
+        } else {
+            "check the network and the firewalls between the peer ports of these two nodes"
+        };
         check.problem(detail, hint);
     }
     check.or_passed("no link between two running nodes is broken or slow")

@@ -49,7 +49,7 @@ impl ConnectionEnd for Once {
 
     fn keepalive(&self) {}
 
-    fn record_contact(&self) {}
+    fn record_contact(&self, _: usize) {}
 
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason> {
         Err(CloseReason::Unexpected(frame.kind))

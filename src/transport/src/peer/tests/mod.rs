@@ -5,6 +5,8 @@ mod duplicate;
 mod failures;
 mod handshake;
 mod harness;
+#[cfg(feature = "simulation")]
+mod narrow_links;
 mod routes;
 #[cfg(feature = "simulation")]
 mod simulated;

@@ -176,7 +176,7 @@ fn each_problem_is_detected() {
         (None, None, "is broken; node 1 opens the connections"),
         (Some(600), None, "from node 3 to node 1 has a round trip of 600 ms"),
     ] {
-        let link = LinkView { to: 1, round_trip_ms, relay, is_reachable: true };
+        let link = LinkView { to: 1, round_trip_ms, is_narrow: false, relay, is_reachable: true };
         assert_only(&problems_after(|c, _| c.nodes[2].impaired_links = vec![link]), "links", expected);
     }
     assert_only(&problems_after(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");

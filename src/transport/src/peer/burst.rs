@@ -1,0 +1,77 @@
+//! Tests whether the direct link to a peer carries full packets at a useful rate, by sending a burst of them
+//! in both directions (`docs/design/transport.md`).
+//!
+//! The burst has a connection of its own, because a link that drops large packets blocks that connection for
+//! good. It is sent only after a fault, so a healthy cluster sends none.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_primitives::NodeId;
+use tokio::time::timeout;
+
+use super::Lane;
+use super::context::TransportContext;
+use super::dial::{FirstHop, dial, exchange};
+use super::failure_detector::FailureDetector;
+use super::frame::{FrameKind, PeerFrame};
+use super::handshake::Hello;
+use super::options::{BURST_BYTES, BURST_DIAL_TIMEOUT, BURST_FIRST_BYTES, BURST_ROUND_TRIPS, BURST_TIMEOUT};
+use super::routes::BurstResult;
+use crate::limits::scaled;
+
+/// Tests the direct link to `node` at `addr`, and records the result in the route table.
+pub(super) async fn test_link(
+    context: Arc<TransportContext>,
+    detector: Arc<FailureDetector>,
+    node: NodeId,
+    addr: String,
+) {
+    // The peer's statuses show whether it has been running during the test, so they must come at full rate.
+    detector.monitor(&context);
+    let mut result = send_burst(&context, node, &addr).await;
+
+    let is_stalled = detector.traffic.is_either_end_stalled(&context);
+    let mut routes = context.status.routes();
+    if result == BurstResult::Failed && (is_stalled || !routes.has_fresh_probe(node)) {
+        result = BurstResult::Inconclusive;
+    }
+
+    let was_narrow = routes.link(node).is_narrow;
+    routes.record_burst(node, result);
+    drop(routes);
+
+    match (was_narrow, result) {
+        (false, BurstResult::Failed) => tracing::warn!(
+            node,
+            "the link to a peer carries probes but not data; check its MTU and its bandwidth"
+        ),
+        (true, BurstResult::Passed) => tracing::info!(node, "the link to a peer carries data again"),
+        _ => {}
+    }
+}
+
+async fn send_burst(context: &TransportContext, node: NodeId, addr: &str) -> BurstResult {
+    let round_trips = BURST_ROUND_TRIPS * context.status.routes().probed_round_trip(node);
+    let within = |limit| scaled(limit, context.heartbeat) + round_trips;
+
+    // The certificates of a TLS handshake fill packets too, so a handshake that hangs fails the test.
+    let (hop, hello) = (FirstHop::direct(addr), Hello::new(Lane::Bulk, context.node, node));
+    let mut connection =
+        match timeout(within(BURST_DIAL_TIMEOUT), dial(context, &hop, FrameKind::Hello, hello)).await {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(_)) => return BurstResult::Inconclusive,
+            Err(_) => return BurstResult::Failed,
+        };
+
+    // A few packets go first, because the whole burst would occupy a very narrow link for many seconds.
+    for bytes in [BURST_FIRST_BYTES, BURST_BYTES] {
+        let echo = PeerFrame::control(FrameKind::Echo, Bytes::from(vec![0; bytes]));
+        match timeout(within(BURST_TIMEOUT), exchange(&mut connection, addr, echo)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) => return BurstResult::Inconclusive,
+            Err(_) => return BurstResult::Failed,
+        }
+    }
+    BurstResult::Passed
+}
