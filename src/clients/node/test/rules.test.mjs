@@ -21,6 +21,22 @@ test("import has every export of require, as the same object", () => {
   for (const name of Object.keys(required)) assert.equal(imported[name], required[name], name);
 });
 
+test("a key or a value that would lose data is refused", async (t) => {
+  const client = new imported.Client({ endpoints: ["127.0.0.1:1"], timeoutMs: 100 });
+  t.after(() => client.close());
+
+  const surrogate = { name: "TypeError", message: /lone surrogate/ };
+  await assert.rejects(client.set("a\ud800", 1), surrogate);
+  await assert.rejects(client.batch([{ op: "get", key: "\udc00a" }]), surrogate);
+  await assert.rejects(client.getOrLoad("a\ud800", assert.fail, { failOpen: true }), surrogate);
+  await assert.rejects(client.withLock("a\ud800", { waitMs: 0 }, assert.fail), surrogate);
+  await assert.rejects(client.get("a\ud83d\ude00"), imported.QuorateError);
+
+  for (const value of [new ArrayBuffer(2), new DataView(new ArrayBuffer(2)), new Float32Array(2)]) {
+    await assert.rejects(client.set("a", value), { name: "TypeError", message: /Uint8Array/ });
+  }
+});
+
 test("a bare host means port 7070, and a URL means the port of its scheme", () => {
   const urls = {
     node1: "http://node1:7070",

@@ -9,7 +9,7 @@ import { BACKOFF_FIRST_MS, type Limits, type Reply } from "./call.js";
 import type { Request } from "./connections.js";
 import { bodyOf, type Dispatcher, type Message, UNHEDGED_TIMEOUT_SHARE } from "./dispatcher.js";
 import { type Body, isSuccess, isTransient, problemError, problemType } from "./response.js";
-import { percentEncode, valueFields, valueOf } from "./values.js";
+import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 
 /** A read with `?fill=` starts again when its node has been silent for this long after the read's wait. */
 const FILL_SILENCE_MAX_MS = 2000;
@@ -34,7 +34,7 @@ export class HttpBackend implements Backend {
   }
 
   read(key: string, leaseMs: number, call: Settings, wait?: Wait): Promise<Lookup> {
-    return this.#loading(this.#read(Buffer.from(key), leaseMs, call, wait));
+    return this.#loading(this.#read(keyBytes(key), leaseMs, call, wait));
   }
 
   renewLease(key: string, token: string, leaseMs: number): Promise<boolean> {
@@ -104,7 +104,7 @@ export class HttpBackend implements Backend {
 
   /** Returns false if the fill token is no longer valid, which another attempt of this call may have caused. */
   async #sendWithToken(method: Request["method"], key: string, token: string, body?: Body): Promise<boolean> {
-    const message = { ...this.dispatcher.forKey(method, Buffer.from(key), { "X-Quorate-Fill": token }), body };
+    const message = { ...this.dispatcher.forKey(method, keyBytes(key), { "X-Quorate-Fill": token }), body };
     const reply = await this.dispatcher.read(message, this.dispatcher.limits());
     if (problemType(reply.response) === "version-mismatch") return false;
 
@@ -114,7 +114,7 @@ export class HttpBackend implements Backend {
 
   #forLock(method: Request["method"], name: string): Message {
     if (name === "") throw invalid("lock name", name, "at least one character");
-    const path = `${this.dispatcher.path("locks")}/${percentEncode(name)}`;
+    const path = `${this.dispatcher.path("locks")}/${percentEncode(keyBytes(name, "lock name"))}`;
     return { method, path, key: Buffer.from(`lock:${name}`) };
   }
 

@@ -1,13 +1,17 @@
 // How keys and values travel in paths, headers and JSON.
 
 import { isUtf8 } from "node:buffer";
+import { types } from "node:util";
 import { invalid } from "../options.js";
 import type { Body } from "./response.js";
 import type { Entry, Key, Value } from "./types.js";
 
 const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
+const LONE_SURROGATE = /\p{Surrogate}/u;
 
 export function keyBytes(key: Key, name = "key"): Buffer {
+  // `Buffer` replaces every lone surrogate with U+FFFD, so different keys would become the same key.
+  if (typeof key === "string" && LONE_SURROGATE.test(key)) throw invalid(name, key, "text without a lone surrogate");
   if (typeof key === "string" || key instanceof Uint8Array) return Buffer.from(key);
   throw invalid(name, key, "a string or a Uint8Array");
 }
@@ -43,6 +47,11 @@ export function keyOf(body: Body): string | Buffer {
 
 export function valueFields(value: unknown): Body {
   if (value instanceof Uint8Array) return { value_b64: Buffer.from(value).toString("base64") };
+
+  // JSON would store an object in place of the bytes, which for an `ArrayBuffer` is empty.
+  if (types.isAnyArrayBuffer(value) || ArrayBuffer.isView(value)) {
+    throw invalid("value", value, "bytes as a Uint8Array");
+  }
 
   // JSON would drop these values, or store null in their place.
   const isFinite = typeof value !== "number" || Number.isFinite(value);
