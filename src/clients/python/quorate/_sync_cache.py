@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import os
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, ParamSpec, Self, TypeVar, Unpack
@@ -28,10 +29,15 @@ class Lock(BaseLock):
 
     def __enter__(self) -> Self:
         run(self._acquire())
+        self._process_id = os.getpid()
         return self
 
     def __exit__(self, error_type: object, *_: object) -> None:
-        run(self._release(body_failed=error_type is not None))
+        # A forked child must not release its parent's lock. It also lacks the renewal thread that a release waits for.
+        if os.getpid() == self._process_id:
+            run(self._release(body_failed=error_type is not None))
+        elif error_type is None:
+            self.check()
 
     def set(self, key: Key, value: object, ttl: Duration | None = None) -> None:
         """Stores the value with a fenced write, or raises LockLost. Without `ttl`, the key keeps its TTL."""

@@ -63,6 +63,16 @@ class SyncTests(unittest.TestCase):
         process.join(DEADLINE_SECONDS)
         self.assertEqual((process.exitcode, self.client.increment(self.key)), (0, 3))
 
+    def test_forked_process_leaves_the_block_of_a_lock_without_releasing_it(self):
+        with self.client.lock(self.key) as lock:
+            with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+                process = multiprocessing.get_context("fork").Process(target=lock.__exit__, args=[None], daemon=True)
+                process.start()
+            process.join(DEADLINE_SECONDS)
+
+            self.assertEqual(process.exitcode, 0)
+            self.assertEqual(self.client.increment(self.key, lock=lock), 1)
+
     def test_garbage_collection_ends_the_thread(self):
         before = set(threading.enumerate())
         client = quorate.Client(URL)
