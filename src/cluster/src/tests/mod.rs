@@ -5,6 +5,8 @@ mod address_discovery;
 mod background_loop_backoff;
 mod backup;
 mod bootstrap;
+#[cfg(feature = "simulation")]
+mod cancelled_txn;
 mod deleted_data;
 mod disk_faults;
 mod disk_usage_soak;

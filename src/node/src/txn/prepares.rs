@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quorate_api::error::{Error, ErrorKind};
 use quorate_group::{Batch, LatchId};
 use quorate_primitives::outcome::Outcome;
@@ -68,6 +69,8 @@ pub(super) struct Prepares<'a> {
     deadline: Deadline,
     /// `None` once the outcome is known.
     active: Option<ActiveTxn>,
+    /// The groups to which a prepare has been sent.
+    sent: Mutex<Vec<GroupId>>,
 }
 
 impl Drop for Prepares<'_> {
@@ -75,7 +78,8 @@ impl Drop for Prepares<'_> {
         if let Some(active) = self.active.take()
             && Handle::try_current().is_ok()
         {
-            task::spawn(self.coordinator.resolver.clone().abandon(active, self.participants()));
+            let groups = std::mem::take(self.sent.get_mut());
+            task::spawn(self.coordinator.resolver.clone().abandon(active, groups));
         }
     }
 }
@@ -96,7 +100,7 @@ impl<'a> Prepares<'a> {
         let start_times = shares.keys().copied().zip(times).collect();
         let active = Some(coordinator.resolver.active.begin(id));
         let deadline = Deadline::new(deadline, coordinator.router.request_timeout());
-        Ok(Self { coordinator, id, start_times, locking, deadline, active })
+        Ok(Self { coordinator, id, start_times, locking, deadline, active, sent: Mutex::default() })
     }
 
     fn participants(&self) -> Vec<GroupId> {
@@ -169,6 +173,7 @@ impl<'a> Prepares<'a> {
         let mut prepares = FuturesUnordered::new();
         for &(group, share) in shares {
             silent.insert(group);
+            self.sent.lock().push(group);
             prepares.push(async move { (group, self.prepare(group, share, has_locks).await) });
         }
         votes.unsent -= shares.len();

@@ -16,12 +16,12 @@ use quorate_primitives::{GroupId, mutant, task};
 use quorate_state::command::{Abort, Command, Finish, Forget, Reply, Resolve, TxnId};
 use quorate_state::map::OverdueTxn;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::active::{ActiveTxn, ActiveTxns};
 use crate::limits::{
-    REQUEST_TIMEOUT_DEFAULT, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE, TXN_OVERDUE_AFTER_FAILURE,
-    TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
+    REQUEST_TIMEOUT_DEFAULT, TXN_ABORT_PAUSE_MIN, TXN_DECISIONS_QUEUED_MAX, TXN_OVERDUE,
+    TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE_INTERVAL, TXN_OVERDUE_INTERVAL_AFTER_FAILURE,
 };
 use crate::routing::Router;
 use crate::writes::{DecidedTxn, Writer};
@@ -166,18 +166,39 @@ impl Resolver {
         Some(response.replies == [Reply::Decided(false)])
     }
 
-    /// Tries to abort a transaction whose request has timed out or was cancelled. A resolver would keep its
-    /// keys locked for as long as any participant is unavailable.
+    /// Tries to abort a transaction whose request has timed out or was cancelled, in the `groups` to which a
+    /// prepare was sent. A resolver would keep its keys locked until it is overdue, and for as long as any
+    /// participant is unavailable.
     pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, groups: Vec<GroupId>) {
         let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
-        let mut aborts = FuturesUnordered::new();
-        for &group in &groups {
-            aborts.push(self.try_abort(txn.id, group, deadline));
+        let aborts = groups.iter().map(|&group| self.abort_once_prepared(txn.id, group, deadline));
+        let accepted = join_all(aborts).await;
+
+        // One abort decides the transaction. A group that a resolver has queried refuses an abort, and needs
+        // the decision instead.
+        if accepted.contains(&true) && accepted.contains(&false) {
+            self.resolve_later(DecidedTxn { id: txn.id, commits: false, groups });
         }
-        while let Some(is_aborted) = aborts.next().await {
-            if is_aborted == Some(true) {
-                return self.resolve_later(DecidedTxn { id: txn.id, commits: false, groups });
+    }
+
+    /// Repeats an [`Abort`] until the group accepts it, and returns whether it has before the deadline.
+    ///
+    /// An abort can overtake its prepare, which may be waiting for a lock at the leader. That prepare would
+    /// then lock the keys with no coordinator left. Clients that hedge cancel requests all the time, so a
+    /// busy key would be locked for most of it. A record of each abort would reject the late prepare too, but
+    /// cancelled requests could then use up the records that resolvers depend on.
+    async fn abort_once_prepared(&self, id: TxnId, group: GroupId, deadline: Instant) -> bool {
+        let mut pause = TXN_ABORT_PAUSE_MIN;
+        loop {
+            if self.try_abort(id, group, deadline).await == Some(true) {
+                return true;
             }
+            if Instant::now() + pause >= deadline {
+                return false;
+            }
+
+            sleep(pause).await;
+            pause *= 2;
         }
     }
 
