@@ -5,6 +5,7 @@
 
 mod addresses;
 mod basic;
+mod blocked_output;
 mod cli;
 mod commit_costs;
 mod crash;

@@ -5,6 +5,7 @@
 
 mod access_token;
 pub mod api_client;
+pub mod bounded_write;
 pub mod command_context;
 pub mod error;
 pub mod output;

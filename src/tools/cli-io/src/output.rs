@@ -2,7 +2,10 @@
 //! pipe is not an error.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use clap::ValueEnum;
 use quorate_primitives::outcome::Outcome;
@@ -10,11 +13,18 @@ use quorate_primitives::redact::redact_urls_in;
 use serde_json::{Value, json};
 
 use crate::api_client::CliResponse;
+use crate::bounded_write;
 use crate::error::Failure;
 use crate::text_format::plural;
 
 /// The format of warnings and notices. It is global because stderr is.
 static MESSAGE_FORMAT: OnceLock<Format> = OnceLock::new();
+
+/// Whether [`drop_when_blocked`] has been called.
+static DROPS_WHEN_BLOCKED: AtomicBool = AtomicBool::new(false);
+/// How long a message then waits for its reader. It is longer than for a log line, because the message may be
+/// the only explanation of an exit.
+const BLOCKED_WAIT: Duration = Duration::from_secs(1);
 
 /// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -49,8 +59,7 @@ impl Output {
     /// Stdout cannot be written. A closed pipe is not an error, because a reader such as `| head` may stop
     /// early.
     pub fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        match out.write_all(bytes).and_then(|()| out.flush()) {
+        match write(io::stdout().lock(), bytes) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 self.closed = true;
                 Ok(())
@@ -105,6 +114,20 @@ impl Output {
             Format::Table | Format::Raw => Ok(self.line(&render()?)?),
         }
     }
+}
+
+/// Makes all later output wait at most a second for its reader, and drops what the reader does not accept.
+/// A command that runs nodes calls this, because it must react to signals even if its output is not read.
+pub fn drop_when_blocked() {
+    DROPS_WHEN_BLOCKED.store(true, Ordering::Relaxed);
+}
+
+fn write(mut to: impl Write + AsFd, bytes: &[u8]) -> io::Result<()> {
+    if DROPS_WHEN_BLOCKED.load(Ordering::Relaxed) {
+        return bounded_write::write(to, bytes, BLOCKED_WAIT).map(drop);
+    }
+    to.write_all(bytes)?;
+    to.flush()
 }
 
 /// Keeps stored data from controlling the terminal. Newlines and tabs are harmless, and stay.
@@ -170,7 +193,7 @@ pub fn stderr(text: &str) {
 }
 
 fn write_stderr(text: &str) {
-    let _ = crate::progress::suspend(|| io::stderr().write_all(text.as_bytes()));
+    let _ = crate::progress::suspend(|| write(io::stderr(), text.as_bytes()));
 }
 
 /// Writes a failure to stderr.

@@ -8,6 +8,9 @@ pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// How long a process that ends still waits for blocked work, for example on a disk that hangs.
 pub const BLOCKED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a running node waits for a full stdout or stderr before it drops the text. The reader may just
+/// not have been scheduled yet.
+pub const NODE_OUTPUT_WAIT: Duration = Duration::from_millis(10);
 /// The largest collection that an export or a mirror to Redis writes as one `RESTORE` command, in bytes.
 pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
 /// The bytes of elements after which the next command for a larger collection begins.

@@ -17,7 +17,7 @@ use plan::DemoPlan;
 use processes::Children;
 use quorate_cli_io::api_client::{ApiClient, TlsFlags};
 use quorate_cli_io::error::Failure;
-use quorate_cli_io::output::{Output, print_if_terminal};
+use quorate_cli_io::output::{Output, drop_when_blocked, print_if_terminal};
 use quorate_cli_io::signals::Signals;
 use quorate_primitives::NodeId;
 use quorate_transport::tls::Dialer;
@@ -67,6 +67,8 @@ pub(crate) struct DemoArgs {
 /// It must run on the process's main thread, because the nodes are killed when the thread that started them
 /// ends.
 pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failure> {
+    drop_when_blocked();
+
     let mut signals = Signals::new()?;
     let dir = DemoDir::open(args.data_dir)?;
     let ports = [args.http_port, args.peer_port, args.resp_port, args.resp_cluster_port];

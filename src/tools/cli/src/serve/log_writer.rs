@@ -6,15 +6,12 @@
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use quorate_cli_io::bounded_write;
 
-/// The number of bytes that a writable pipe accepts without blocking.
-const PIPE_CHUNK_BYTES: usize = 4096;
-/// How long to wait for a full pipe before dropping the first log line, in ns. The pipe's reader may just not
-/// have been scheduled yet.
-const FIRST_DROP_WAIT_NS: i64 = 10_000_000;
+use crate::limits::NODE_OUTPUT_WAIT;
 
 /// Writes log lines. Each call of `write` must pass exactly one line.
 #[derive(Debug)]
@@ -27,34 +24,23 @@ impl<W: AsFd> LogWriter<W> {
     pub(super) fn new(to: W) -> Self {
         Self { to, dropped: Mutex::new(0) }
     }
-
-    /// Returns whether a write would not block, now or within this time. If that is unknown, returns `true`,
-    /// so that the write is tried.
-    fn is_writable(&self, within_ns: i64) -> bool {
-        let within = Timespec { tv_sec: 0, tv_nsec: within_ns };
-        !poll(&mut [PollFd::new(&self.to, PollFlags::OUT)], Some(&within)).is_ok_and(|ready| ready == 0)
-    }
 }
 
-impl<W: AsFd> Write for &LogWriter<W>
-where
-    for<'a> &'a W: Write,
-{
+impl<W: AsFd> Write for &LogWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // Hold the lock until the end: the poll guarantees space for only one writer.
         let mut dropped = self.dropped.lock();
-        if *dropped > 0 && self.is_writable(0) {
+        if *dropped > 0 {
             // This line is valid in both log formats. It begins with a newline, because the previous line may
             // have been truncated.
-            writeln!(&self.to, "\n{{\"log_lines_dropped\":{}}}", *dropped)?;
-            *dropped = 0;
-        }
-        for chunk in line.chunks(PIPE_CHUNK_BYTES) {
-            if !self.is_writable(if *dropped == 0 { FIRST_DROP_WAIT_NS } else { 0 }) {
-                *dropped += 1;
-                break;
+            let report = format!("\n{{\"log_lines_dropped\":{}}}\n", *dropped);
+            if bounded_write::write(&self.to, report.as_bytes(), Duration::ZERO)? {
+                *dropped = 0;
             }
-            (&self.to).write_all(chunk)?;
+        }
+
+        // Only the first line that is dropped waits for the reader.
+        if *dropped > 0 || !bounded_write::write(&self.to, line, NODE_OUTPUT_WAIT)? {
+            *dropped += 1;
         }
         Ok(line.len())
     }

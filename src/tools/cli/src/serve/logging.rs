@@ -1,6 +1,8 @@
 //! Initialises a node's logging: the destination, the format, the reloadable filter, and span export.
 
-use std::sync::Arc;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{Stderr, Write as _};
+use std::sync::LazyLock;
 
 use quorate_cli_io::error::Failure;
 use quorate_cli_io::output;
@@ -19,6 +21,8 @@ use super::log_writer::LogWriter;
 pub(super) use super::otlp::Exporter as SpanExporter;
 
 const OPENRAFT: &str = "openraft";
+
+static STDERR: LazyLock<LogWriter<Stderr>> = LazyLock::new(|| LogWriter::new(std::io::stderr()));
 
 /// A layer that receives events and spans.
 pub(super) type Sink = Box<dyn tracing_subscriber::Layer<Registry> + Send + Sync>;
@@ -52,6 +56,21 @@ pub(super) fn start(settings: &Settings, runtime: &Handle) -> Result<Option<Span
     Ok(exporter)
 }
 
+/// Writes the message of each later panic like a log line. The default hook would block its thread on a full
+/// stderr, before the panic could be handled.
+pub(super) fn log_panics() {
+    std::panic::set_hook(Box::new(|info| {
+        let thread = std::thread::current();
+        let mut text = format!("thread '{}' {info}\n", thread.name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            text += &format!("stack backtrace:\n{backtrace}");
+        }
+
+        let _ = (&*STDERR).write_all(text.as_bytes());
+    }));
+}
+
 #[cfg(feature = "otlp")]
 fn export(settings: &Settings, runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
     let started = |endpoint: &String| super::otlp::start(endpoint, settings.node.id, runtime);
@@ -78,7 +97,7 @@ fn parse(filter: &str) -> Result<Targets, LogFilterError> {
 
 fn lines(format: LogFormat) -> Sink {
     let colour = output::on_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
-    let lines = fmt::layer().with_writer(Arc::new(LogWriter::new(std::io::stderr())));
+    let lines = fmt::layer().with_writer(|| &*STDERR);
     match format {
         LogFormat::Human => lines.with_ansi(colour).boxed(),
         LogFormat::Json => lines.json().boxed(),

@@ -19,6 +19,7 @@ use anyhow::{Context, anyhow};
 use futures_util::{StreamExt as _, stream};
 use quorate_backup_import::first_start::import_redis_files;
 use quorate_cli_io::error::{Exit, Failure, quote};
+use quorate_cli_io::output;
 use quorate_cli_io::signals::Signals;
 use quorate_cluster::ClusterNode;
 use quorate_cluster::recovery::lost_wal::LostLog;
@@ -52,6 +53,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 
 /// Runs a node with the settings from these sources.
 pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
+    output::drop_when_blocked();
+
     let redis = sources.redis()?;
     let set_aside = sources.set_aside_removed_node(&redis)?;
     let (mut settings, mut sources) = sources.settings(&redis)?;
@@ -61,6 +64,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
 
     process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
     quorate_alloc::clear_search_path();
+    logging::log_panics();
     count_panics();
     let runtime = process_setup::runtime(settings.threads)?;
     let exporter = logging::start(&settings, runtime.handle())?;

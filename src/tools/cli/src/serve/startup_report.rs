@@ -1,18 +1,20 @@
 //! Prints how to connect to a node, once it is ready.
 
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use quorate_cli_io::bounded_write;
 use quorate_cluster::ClusterNode;
 use quorate_config::Config;
+
+use crate::limits::NODE_OUTPUT_WAIT;
 
 /// Logs the node's progress until it is ready, and then prints `banner`.
 pub(super) async fn report_until_ready(node: ClusterNode, banner: Option<String>) {
     quorate_embed::server::report_until_ready(&node).await;
 
     if let Some(banner) = banner {
-        // The node keeps serving if stdout is closed.
-        let _ = writeln!(std::io::stdout(), "{banner}");
+        // The node keeps serving if stdout is full or closed.
+        let _ = bounded_write::write(std::io::stdout(), format!("{banner}\n").as_bytes(), NODE_OUTPUT_WAIT);
     }
 }
 

@@ -1,0 +1,56 @@
+//! Writes to stdout or stderr that wait only for a limited time.
+//!
+//! An ordinary write blocks while a pipe is not being read or a terminal is stopped. A process that handles
+//! SIGTERM itself could then neither work nor stop. The descriptor cannot be made non-blocking, because other
+//! processes share that flag, so it is polled before each write.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+
+/// The number of bytes that a writable pipe accepts without blocking.
+const PIPE_CHUNK_BYTES: usize = 4096;
+
+/// A poll guarantees space for only one writer. All descriptors share this lock, because stdout and stderr
+/// are often the same pipe.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// Writes `bytes`, and returns whether all of them were written. The rest is dropped once the reader has
+/// accepted nothing for `wait`.
+///
+/// # Errors
+/// The write has failed, for example because the pipe is closed.
+pub fn write(to: impl AsFd, mut bytes: &[u8], wait: Duration) -> io::Result<bool> {
+    let _writing = WRITING.lock();
+
+    while !bytes.is_empty() {
+        if !is_writable(to.as_fd(), wait)? {
+            return Ok(false);
+        }
+        match rustix::io::write(&to, &bytes[..bytes.len().min(PIPE_CHUNK_BYTES)]) {
+            Ok(0) | Err(Errno::AGAIN) => return Ok(false),
+            Ok(written) => bytes = &bytes[written..],
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a write would not block, now or within `wait`.
+fn is_writable(to: BorrowedFd<'_>, wait: Duration) -> io::Result<bool> {
+    let started = Instant::now();
+    loop {
+        let left = Timespec::try_from(wait.saturating_sub(started.elapsed())).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(&to, PollFlags::OUT)], Some(&left)) {
+            Ok(ready) => return Ok(ready > 0),
+            // A signal such as SIGTERM interrupts the poll, but the pipe is still full.
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
