@@ -11,6 +11,7 @@ mod commit_costs;
 mod crash;
 mod demo;
 mod divergence;
+mod expired_tokens;
 mod expiry;
 mod failover;
 mod lost_groups;

@@ -35,7 +35,7 @@ pub use authenticator::{Authenticator, AuthenticatorOptions, Now};
 pub use caller::{Caller, Denied};
 pub use metrics::GuardedProtocol;
 pub use password::{Digest, new_token};
-pub use registry::{RegistryError, UserRegistry};
+pub use registry::{ExpiryClocks, RegistryError, UserRegistry};
 pub use rule_error::{RuleError, RuleProblem};
 pub use selector::{KeyAccess, RuleContext, Selector};
 pub use user::{DEFAULT_USER, Right, User};

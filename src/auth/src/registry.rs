@@ -3,6 +3,9 @@
 //! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more.
 //! Commands, keys and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant any
 //! of them.
+//!
+//! An expired token stays until its name or its capacity is needed. It grants nothing, so any caller's change
+//! may then delete it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -36,6 +39,25 @@ pub enum RegistryError {
     /// The user limit has been reached.
     #[error("the limit of {USERS_MAX} users has been reached; delete unused users or tokens")]
     Full,
+}
+
+/// The two clocks that must agree before an expired token is deleted.
+///
+/// The wall clock decides whether a token is accepted, but it can jump, and a deletion cannot be undone. The
+/// cluster time ignores such a jump.
+#[derive(Debug, Clone, Copy)]
+pub struct ExpiryClocks {
+    /// This node's wall clock, in ms since 1970.
+    pub wall_ms: u64,
+    /// The cluster time in ms, or `None` if this node does not know it yet. No token is deleted then.
+    pub cluster_ms: Option<u64>,
+}
+
+impl ExpiryClocks {
+    fn is_past_expiry_of(self, user: &User) -> bool {
+        let times = user.expires_cluster_ms.zip(self.cluster_ms);
+        user.is_expired(self.wall_ms) && times.is_some_and(|(expires_ms, now_ms)| expires_ms <= now_ms)
+    }
 }
 
 impl UserRegistry {
@@ -73,6 +95,23 @@ impl UserRegistry {
         Ok(self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default)))
     }
 
+    /// Deletes the expired token, if any, that stands in the way of a new user with this name: the one that
+    /// has the name, or else the one that expired first, if the registry is full.
+    pub fn reclaim_for(&mut self, name: &str, now: ExpiryClocks) {
+        match self.get(name) {
+            Some(user) if now.is_past_expiry_of(user) => drop(self.users.remove(name)),
+            None if self.users.len() >= USERS_MAX => drop(self.remove_first_expired(now)),
+            _ => {}
+        }
+    }
+
+    /// Deletes and returns the token that expired first, or returns `None` if no token has expired.
+    pub fn remove_first_expired(&mut self, now: ExpiryClocks) -> Option<User> {
+        let expired = self.stored().filter(|user| now.is_past_expiry_of(user));
+        let name = expired.min_by_key(|user| user.expires_cluster_ms)?.name().to_owned();
+        self.users.remove(&name)
+    }
+
     /// Adds or replaces a user on behalf of `caller`.
     ///
     /// # Errors
@@ -103,7 +142,12 @@ impl UserRegistry {
     ///
     /// # Errors
     /// If the caller may not make one of the changes. The registry must then be discarded.
-    pub fn replace_all(&mut self, caller: &User, mut users: Vec<User>) -> Result<(), RegistryError> {
+    pub fn replace_all(
+        &mut self,
+        caller: &User,
+        mut users: Vec<User>,
+        now: ExpiryClocks,
+    ) -> Result<(), RegistryError> {
         if self.users.contains_key(DEFAULT_USER) && !users.iter().any(|user| user.name() == DEFAULT_USER) {
             users.push(User::redis_default());
         }
@@ -113,6 +157,7 @@ impl UserRegistry {
             self.remove(caller, &name)?;
         }
         for user in users {
+            self.reclaim_for(user.name(), now);
             match self.get(user.name()) {
                 Some(_) if self.agrees_with(&user) => {}
                 Some(earlier) => self.put(caller, user.succeeding(earlier))?,

@@ -123,8 +123,41 @@ fn acl_file_neither_has_nor_removes_a_user_that_expires() {
     temporary.expires_ms = Some(1);
     let mut registry = registry(&[temporary, user("bb", "on >x")]);
     assert_eq!(registry.for_file().map(User::name).collect::<Vec<_>>(), ["bb"]);
-    registry.replace_all(&User::open_default(), Vec::new()).unwrap();
+    registry.replace_all(&User::open_default(), Vec::new(), clocks(0, 0)).unwrap();
     assert_eq!(registry.stored().map(User::name).collect::<Vec<_>>(), ["a"]);
+}
+
+fn clocks(wall_ms: u64, cluster_ms: u64) -> ExpiryClocks {
+    ExpiryClocks { wall_ms, cluster_ms: Some(cluster_ms) }
+}
+
+/// Returns a token that expires at 100 ms on the wall clock, and at 5,000 ms of cluster time.
+fn expiring_token(name: &str) -> User {
+    let mut token = user(name, "on >x");
+    token.expires_ms = Some(100);
+    token.expires_cluster_ms = Some(5_000);
+    token
+}
+
+#[test]
+fn token_is_reclaimed_only_if_both_clocks_have_passed_its_expiry() {
+    let mut registry = registry(&[expiring_token("a")]);
+    let unknown = ExpiryClocks { wall_ms: u64::MAX, cluster_ms: None };
+    for now in [clocks(u64::MAX, 4_999), clocks(99, u64::MAX), unknown] {
+        registry.reclaim_for("a", now);
+        assert_eq!(registry.remove_first_expired(now), None, "{now:?}");
+        assert!(registry.get("a").is_some(), "{now:?}");
+    }
+
+    registry.reclaim_for("a", clocks(100, 5_000));
+    assert_eq!(registry.get("a"), None);
+}
+
+#[test]
+fn user_of_an_acl_file_does_not_inherit_the_expiry_of_an_expired_token() {
+    let mut registry = registry(&[expiring_token("a")]);
+    registry.replace_all(&User::open_default(), vec![user("a", "on >x")], clocks(100, 5_000)).unwrap();
+    assert_eq!(registry.get("a").unwrap().expires_ms, None);
 }
 
 #[test]

@@ -62,6 +62,9 @@ pub struct User {
     pub created_ms: u64,
     /// When the user expires, in ms since 1970, or `None` if it never does.
     pub expires_ms: Option<u64>,
+    /// The cluster time at which the lifetime ends, in ms, or `None` if the user never expires. It is stored
+    /// beside `expires_ms`, because the cluster time may have any offset from the wall clock.
+    pub expires_cluster_ms: Option<u64>,
     /// The rate limit in operations per second, enforced per node, or `None` for no limit.
     pub operations_per_second: Option<u64>,
 }
@@ -98,6 +101,7 @@ impl User {
             is_unrestricted: true,
             created_ms: 0,
             expires_ms: None,
+            expires_cluster_ms: None,
             operations_per_second: None,
         }
     }
@@ -215,8 +219,8 @@ impl User {
 
     /// Takes the place of `earlier`, with its id and the properties that no rule expresses.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {
-        let Self { id, created_ms, expires_ms, operations_per_second, .. } = *earlier;
-        Self { id, created_ms, expires_ms, operations_per_second, ..self }
+        let Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, .. } = *earlier;
+        Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, ..self }
     }
 
     /// Returns the name.

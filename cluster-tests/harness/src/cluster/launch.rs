@@ -24,7 +24,10 @@ impl Cluster {
     }
 
     /// Sets a node's wall clock offset, in seconds. Requires [`super::Options::fake_wall`].
-    pub(crate) fn step_wall(&self, id: u64, offset_s: i64) -> anyhow::Result<()> {
+    ///
+    /// # Errors
+    /// The node is unknown or has no fake clock, or the offset cannot be written.
+    pub fn step_wall(&self, id: u64, offset_s: i64) -> anyhow::Result<()> {
         let file = self.node(id)?.clocks.wall.as_ref();
         clocks::step_wall(file.context("the cluster was started without fake wall clocks")?, offset_s)
     }

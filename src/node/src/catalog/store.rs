@@ -345,6 +345,12 @@ impl MetadataStore {
         self.requests.router.metadata()
     }
 
+    /// Returns the group time of the meta group in ms, or `None` if this node has not received it since it
+    /// started.
+    pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
+        self.storage.replicas.get(META_GROUP)?.synchronized_ms()
+    }
+
     /// Returns a receiver of each new local copy of the metadata.
     pub fn subscribe(&self) -> MetadataReceiver {
         self.requests.router.metadata.subscribe()

@@ -16,8 +16,8 @@ use anyhow::Context as _;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::limits::TOKEN_SECRET_BYTES;
 use quorate_auth::{
-    Authenticator, AuthenticatorOptions, DEFAULT_USER, RegistryError, RuleContext, RuleError, User,
-    UserRegistry, acl_file, new_token, root_token,
+    Authenticator, AuthenticatorOptions, DEFAULT_USER, ExpiryClocks, RegistryError, RuleContext, RuleError,
+    User, UserRegistry, acl_file, new_token, root_token,
 };
 use quorate_config::{Config, Secret};
 use quorate_primitives::blocking;
@@ -247,7 +247,8 @@ impl Users {
         Ok(self.read().await.map_err(Error::without_outcome)?.0)
     }
 
-    /// Applies the rules of `ACL SETUSER` to a user, which is created if necessary.
+    /// Applies the rules of `ACL SETUSER` to a user, which is created if necessary. An expired token with
+    /// this name is replaced by a new user.
     ///
     /// # Errors
     /// `invalid-value` for an invalid name or rule; `forbidden` if the user has, or would get, a permission
@@ -259,6 +260,7 @@ impl Users {
         self.change(|registry| {
             let context = RuleContext { has_all_channels, namespace: &namespace };
             let new = User::new(name, random::bits64(), clock::wall_ms(), context).map_err(invalid_rule)?;
+            registry.reclaim_for(new.name(), self.expiry_clocks());
             let mut user = registry.to_change(caller, new.name()).map_err(refusal)?.unwrap_or(new);
             user.apply(rules, context).map_err(invalid_rule)?;
             registry.put(caller, user).map_err(refusal)
@@ -270,8 +272,9 @@ impl Users {
     ///
     /// # Errors
     /// `conflict` if the name is in use, or `invalid-value` if the rate limit or the expiry is out of range,
-    /// or the rules are missing or set a password. Otherwise as for [`Self::set`]. After an unknown outcome,
-    /// the user may exist although its password is lost.
+    /// or the rules are missing or set a password. `not-ready` if the token expires, and this node does not
+    /// know the cluster time. Otherwise as for [`Self::set`]. After an unknown outcome, the user may exist
+    /// although its password is lost.
     pub async fn create_token(&self, caller: &User, request: TokenRequest) -> Result<(User, Secret)> {
         let TokenRequest { name, allow, expires_in, operations_per_second } = request;
         let rules: Vec<&str> = allow.iter().flat_map(|rules| rules.split_ascii_whitespace()).collect();
@@ -292,15 +295,21 @@ impl Users {
             }
             let token = new_token(user.id(), &secret_bytes());
             user.apply(&["on", &format!(">{}", token.expose())], context).map_err(invalid_rule)?;
-            user.expires_ms = expires_in.map(expiry).transpose()?;
+            if let Some(lifetime) = expires_in {
+                set_expiry(&mut user, lifetime, self.expiry_clocks())?;
+            }
             user.operations_per_second = operations_per_second;
             (user, token)
         };
-        self.change(|registry| match registry.to_change(caller, &name).map_err(refusal)? {
-            Some(_) => Err(conflict(format!(
-                "a user named `{name}` already exists; delete it or choose another name"
-            ))),
-            None => registry.put(caller, user.clone()).map_err(refusal),
+
+        self.change(|registry| {
+            registry.reclaim_for(&name, self.expiry_clocks());
+            if registry.to_change(caller, &name).map_err(refusal)?.is_some() {
+                return Err(conflict(format!(
+                    "a user named `{name}` already exists; delete it or choose another name"
+                )));
+            }
+            registry.put(caller, user.clone()).map_err(refusal)
         })
         .await?;
         Ok((user, token))
@@ -334,7 +343,8 @@ impl Users {
         let read = move || configured_users(&config, RuleContext { has_all_channels, namespace: &namespace });
         let users = blocking::run(read).await.map_err(|error| Error::internal(error.to_string()))?;
         let users = users.map_err(|error| invalid_value(format!("{error:#}; no user was changed")))?;
-        self.change(|registry| registry.replace_all(caller, users.clone()).map_err(refusal)).await
+        let now = self.expiry_clocks();
+        self.change(|registry| registry.replace_all(caller, users.clone(), now).map_err(refusal)).await
     }
 
     /// Writes the users to `file`.
@@ -350,6 +360,10 @@ impl Users {
     async fn namespace_numbers(&self) -> Result<impl Fn(&str) -> Option<NamespaceId> + use<>> {
         let metadata = self.metadata.read_for_update().await?;
         Ok(move |name: &str| metadata.namespace(name))
+    }
+
+    fn expiry_clocks(&self) -> ExpiryClocks {
+        ExpiryClocks { wall_ms: clock::wall_ms(), cluster_ms: self.metadata.cluster_time_ms() }
     }
 
     /// Updates the registry, and applies the result on this node.
@@ -370,10 +384,7 @@ impl Users {
             if registry == before {
                 return Ok((value, false));
             }
-            let json = to_json(&registry)?;
-            if json.len() > USERS_BYTES_MAX {
-                return Err(conflict(format!("the users would exceed {USERS_BYTES_MAX} bytes; delete some")));
-            }
+            let json = encode_within_limit(&mut registry, self.expiry_clocks())?;
             let condition = if version == 0 { Condition::Absent } else { Condition::Version(version) };
             if self.metadata.write_value(users_key(), json, Content::Json, condition).await? {
                 return Ok((value, true));
@@ -390,6 +401,24 @@ impl Users {
         let entry = self.metadata.read_entry(users_key()).await?;
         entry.map_or_else(|| Ok(Default::default()), |entry| Ok((parse(&entry)?, entry.version)))
     }
+}
+
+/// Returns the stored form of the registry. If that is too large, deletes as few expired tokens as necessary.
+fn encode_within_limit(registry: &mut UserRegistry, now: ExpiryClocks) -> Result<Vec<u8>> {
+    let json = to_json(registry)?;
+    if json.len() <= USERS_BYTES_MAX {
+        return Ok(json);
+    }
+
+    let mut bytes = json.len();
+    while bytes > USERS_BYTES_MAX {
+        let Some(token) = registry.remove_first_expired(now) else {
+            return Err(conflict(format!("the users would exceed {USERS_BYTES_MAX} bytes; delete some")));
+        };
+        // The token was stored as `"name":{…},`.
+        bytes -= to_json(&token.name())?.len() + to_json(&token)?.len() + ":,".len();
+    }
+    to_json(registry)
 }
 
 fn invalid_rule(error: RuleError) -> Error {
@@ -424,14 +453,21 @@ async fn write_file(path: PathBuf, text: String) -> Result<()> {
     blocking::run(write).await.map_err(|error| Error::internal(error.to_string()))?
 }
 
-/// Returns the time at which a token that is created now expires, in ms since 1970.
-fn expiry(after: Duration) -> Result<u64> {
-    let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
+/// Makes a token that is created now expire after `lifetime`, on both clocks.
+fn set_expiry(token: &mut User, lifetime: Duration, now: ExpiryClocks) -> Result<()> {
+    let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
     let valid = 1..=quorate_primitives::limits::TTL_MS_MAX;
-    if !valid.contains(&after_ms) {
+    if !valid.contains(&lifetime_ms) {
         return Err(invalid_value("a token's lifetime must be between 1 ms and 100 years"));
     }
-    Ok(clock::wall_ms() + after_ms)
+    let Some(cluster_ms) = now.cluster_ms else {
+        let detail = "this node does not know the cluster time yet; try again, or at another node";
+        return Err(Error::not_applied(ErrorKind::NotReady, detail));
+    };
+
+    token.expires_ms = Some(now.wall_ms + lifetime_ms);
+    token.expires_cluster_ms = Some(cluster_ms + lifetime_ms);
+    Ok(())
 }
 
 /// Returns cryptographically secure random bytes: `rand`'s default generator is ChaCha, seeded by the OS.

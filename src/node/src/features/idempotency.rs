@@ -8,7 +8,6 @@ use quorate_state::command::{Command, Fence, Idempotent, IdempotentRequest, Reje
 use tokio::time::Instant;
 
 use crate::errors::{invalid_value, rejection_error};
-use crate::metadata::META_GROUP;
 use crate::{Node, WriteOk};
 
 /// The result of one copy of an idempotent write.
@@ -39,7 +38,7 @@ impl Node {
     /// This is the group time of the meta group. It begins at the Unix time of the cluster's first leader,
     /// and then follows the boot clocks, so it ignores a step of a wall clock.
     pub fn cluster_time_ms(&self) -> Option<u64> {
-        self.inner.storage.replicas.get(META_GROUP)?.synchronized_ms()
+        self.inner.metadata_store.cluster_time_ms()
     }
 
     /// Executes a write at most once, or returns its stored result. With a `fence`, the write is executed
