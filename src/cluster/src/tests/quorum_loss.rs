@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_api::error::Outcome;
+use quorate_config::online::Capacity;
 use quorate_config::read_consistency::Consistency;
 use quorate_group::Batch;
 use quorate_node::limits::ROUTE_PAUSE;
@@ -198,4 +199,26 @@ async fn recovery_takes_the_namespaces_that_only_a_data_group_has() {
     recover(&mut cluster, &plan).await;
     assert_eq!(cluster.at(survivor).namespace("orders"), Ok(1024));
     assert_eq!(cluster.at(survivor).namespaces().change("next", |_| {}).await.unwrap().db, 1025);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fragmentation_of_a_dead_node_stops_lowering_the_memory_limit() {
+    let mut cluster = TestCluster::on_sled(3, |config| config.groups = 1).await;
+    let mut config = cluster.config(3).clone();
+    config.host.memory_bytes = Some(1 << 30);
+    config.memory_max = 256 << 20;
+    let mut capacity = Capacity::of(&config);
+    let full_limit = capacity.memory_max(None);
+    capacity.gap_bytes = 1 << 30;
+    assert!(capacity.memory_max(None) < full_limit);
+
+    cluster.stop(3).await;
+    let node = cluster.at(1);
+    until("node 3 is gone", || !node.storage().is_alive(3)).await;
+
+    // These are the last reports of node 3, and of a node that has been removed from the cluster.
+    let admission = &node.requests().writer.admission;
+    admission.record_capacities([(3, capacity), (9, capacity)]);
+    until("the limit is restored", || admission.memory_limits().get(&3) == Some(&full_limit)).await;
+    assert!(!admission.memory_limits().contains_key(&9));
 }

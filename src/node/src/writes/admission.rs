@@ -22,6 +22,7 @@ use quorate_runtime::clock;
 use quorate_runtime::rate_limit::RateLimiter;
 use quorate_state::command::{Command, Copy as CopyKey, Expiry, Growth, Stage, decode_commands};
 use quorate_state::map::{Lookup, ValuePart};
+use quorate_transport::peer::PeerState;
 
 use crate::limits::{
     DISK_COPIES_COUNTED_BELOW_BYTES, MEMORY_REMEASURE_BYTES, MEMORY_RESERVE_DIVISOR,
@@ -72,12 +73,30 @@ impl Admission {
         }
     }
 
-    /// Records the capacities that other nodes have reported.
+    /// Records the capacities that other nodes have reported, and discards what no longer applies.
     pub fn record_capacities(&self, reported: impl IntoIterator<Item = (NodeId, Capacity)>) {
-        let mut has_changed = false;
-        for (node, capacity) in reported {
-            has_changed |= self.capacities.lock().insert(node, capacity) != Some(capacity);
+        let metadata = self.router.metadata();
+        let mut capacities = self.capacities.lock();
+        let before = capacities.clone();
+        capacities
+            .retain(|node, _| metadata.as_ref().is_none_or(|metadata| metadata.nodes.contains_key(node)));
+
+        // A node that is down will restart with the same memory, but its heap will not be fragmented.
+        for (&node, capacity) in capacities.iter_mut() {
+            if self
+                .router
+                .storage
+                .transport
+                .health(node)
+                .is_some_and(|health| health.state == PeerState::Down)
+            {
+                capacity.gap_bytes = 0;
+            }
         }
+        capacities.extend(reported);
+        let has_changed = *capacities != before;
+        drop(capacities);
+
         let own = self.router.storage.config().memory_max;
         self.has_smaller_peer
             .store(self.memory_limits().values().any(|&limit| limit < own), Ordering::Relaxed);
