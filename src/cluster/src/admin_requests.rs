@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::GroupCut;
 use crate::backup_repository::SavedSlots;
+use crate::health::service_level::ServiceLevel;
 
 /// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -182,6 +183,7 @@ pub(crate) struct NodeReport {
     /// The memory that each of its data groups uses, in bytes.
     pub(crate) group_bytes: Vec<(GroupId, u64)>,
     pub(crate) led: Vec<LedGroup>,
+    pub(crate) service: ServiceLevel,
 }
 
 impl NodeReport {

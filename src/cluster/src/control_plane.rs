@@ -94,6 +94,7 @@ impl ControlPlane {
             let reports = Arc::new(NodeReports {
                 node: node.clone(),
                 loads: loads.clone(),
+                service: watch::Sender::default(),
                 published: watch::Sender::default(),
             });
             let availability = Arc::new(Availability::new(&node, reports.clone()));

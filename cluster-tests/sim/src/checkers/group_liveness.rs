@@ -76,6 +76,8 @@ fn check_survivors(
     served: &[String],
     lost: &[String],
 ) -> Result<(), Violation> {
+    // A node that receives nothing from any peer cannot know whose fault that is.
+    let expected = if survivors.len() > 1 { "has lost its quorum" } else { "cannot reach group" };
     let mut problems = Vec::new();
     for node in survivors {
         for check in sim.cluster.machines[node].failing_checks().unwrap_or_default() {
@@ -92,7 +94,7 @@ fn check_survivors(
         }
         let started_ns = sim.cluster.now_ns;
         for (node, result) in liveness::execute_at(sim, survivors, lost, &input)? {
-            if !result.error.contains("has lost its quorum") {
+            if !result.error.contains(expected) {
                 problems.push(format!(
                     "{input:?} in a lost group at node {node}: {:?} {}",
                     result.outcome, result.error

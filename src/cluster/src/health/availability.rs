@@ -13,14 +13,16 @@ use quorate_api::health::FailureTolerance;
 use quorate_node::Node;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
-use quorate_node::routing::Router;
+use quorate_node::routing::{self, Router};
 use quorate_node::storage::Storage;
 use quorate_primitives::{GroupId, NodeId};
 use tokio::time::{Instant, sleep_until};
 
-use crate::admin_requests::{NodeReport, leader_of};
+use crate::admin_requests::{LedGroup, NodeReport, leader_of};
 use crate::changes::Changes;
 use crate::health::node_reports::NodeReports;
+use crate::health::service_level::ServiceLevel;
+use crate::health::status::Status;
 use crate::limits::{
     AVAILABILITY_CHECK_INTERVAL, AVAILABILITY_CHECK_INTERVAL_MIN, LAG_FAILED_AFTER, LAG_PROBED_AFTER,
     REPORT_INTERVAL,
@@ -39,8 +41,11 @@ pub(crate) struct Availability {
 struct Survey {
     /// The groups in which this node reaches no leader with a quorum.
     outages: BTreeMap<GroupId, Outage>,
-    /// The groups with a working leader that the local replica does not follow.
-    missed: BTreeSet<GroupId>,
+    /// The data groups whose keys this node can serve.
+    served: BTreeSet<GroupId>,
+    better_peer: Option<BetterPeer>,
+    /// Whether a peer passes all of its own readiness checks, and serves every group that this node serves.
+    has_healthy_substitute: bool,
     /// For how long each replica on a responding node has been reported as lagging.
     lagging: BTreeMap<(GroupId, NodeId), Duration>,
     /// Whether a data group without a local replica has a working leader.
@@ -56,6 +61,18 @@ struct Survey {
 struct Outage {
     duration: Duration,
     is_majority_up: bool,
+    /// See [`routing::Outage::is_cut_off`].
+    is_cut_off: bool,
+}
+
+/// A peer that serves every group that this node serves, and at least one more.
+#[derive(Debug, Clone)]
+pub(crate) struct BetterPeer {
+    pub(crate) node: NodeId,
+    /// The groups that the peer serves, and this node does not.
+    pub(crate) further_groups: Vec<GroupId>,
+    /// For how long there has been such a peer.
+    duration: Duration,
 }
 
 impl Availability {
@@ -86,9 +103,16 @@ impl Availability {
             || self.latest.lock().serves_remote_group
     }
 
-    /// Returns whether a group has a working leader, which this node's replica does not follow.
-    pub(crate) fn misses_leader_of(&self, group: GroupId) -> bool {
-        self.latest.lock().missed.contains(&group)
+    /// Returns a peer that serves more than this node, once there has been one for the request timeout.
+    pub(crate) fn better_peer(&self) -> Option<BetterPeer> {
+        let peer = self.latest.lock().better_peer.clone();
+        peer.filter(|peer| peer.duration >= self.router.request_timeout())
+    }
+
+    /// Returns whether a peer passes all of its own readiness checks, and serves every group that this node
+    /// serves.
+    pub(crate) fn has_healthy_substitute(&self) -> bool {
+        self.latest.lock().has_healthy_substitute
     }
 
     /// Returns whether this node's disk is full, and another node has free space.
@@ -109,7 +133,7 @@ impl Availability {
 
     /// Background task that surveys the groups whenever something changes, and periodically, because the
     /// leader of a local replica can also fall silent.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, status: Arc<Status>) {
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut reports = self.storage.transport.watch_reports();
         let mut surveyed_at = Instant::now();
@@ -123,12 +147,18 @@ impl Availability {
             };
             survey.continue_from(&self.latest.lock(), elapsed);
             self.probe_lagging_nodes(&survey);
-            self.router.set_outages(
-                survey.outages.iter().map(|(&group, outage)| (group, outage.duration)).collect(),
-            );
-            let interval =
-                if survey.outages.is_empty() { REPORT_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
+            self.router.set_outages(survey.outages_for_router());
+            let is_settled = survey.outages.is_empty() && survey.better_peer.is_none();
+            let interval = if is_settled { REPORT_INTERVAL } else { AVAILABILITY_CHECK_INTERVAL };
+            let groups = survey.served.clone();
             *self.latest.lock() = survey;
+
+            // The node's own checks read the new survey.
+            let service = ServiceLevel { groups, condition: status.condition() };
+            if *self.reports.service.borrow() != service {
+                self.reports.service.send_replace(service);
+            }
+
             tokio::select! {
                 () = self.storage.activity.next_round(interval) => {}
                 () = changes.next() => {}
@@ -173,7 +203,14 @@ impl Availability {
             Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
         let mut tolerances = Vec::new();
         for group in [META_GROUP].into_iter().chain(metadata.groups.keys().copied()) {
-            let reported = leader_of(group, &reports).map(|(_, led)| led);
+            let leader = leader_of(group, &reports);
+            if metadata.has_slots(group)
+                && leader.is_some_and(|(node, led)| self.can_serve_through(node, led))
+            {
+                survey.served.insert(group);
+            }
+
+            let reported = leader.map(|(_, led)| led);
             for &node in reported.iter().flat_map(|led| &led.lagging) {
                 if self.storage.is_alive(node) {
                     survey.lagging.insert((group, node), Duration::ZERO);
@@ -193,7 +230,11 @@ impl Availability {
                 let up = voters.iter().filter(|&&node| self.storage.is_alive(node)).count();
                 survey.outages.insert(
                     group,
-                    Outage { duration: Duration::ZERO, is_majority_up: 2 * up > voters.len() },
+                    Outage {
+                        duration: Duration::ZERO,
+                        is_majority_up: 2 * up > voters.len(),
+                        is_cut_off: false,
+                    },
                 );
                 continue;
             }
@@ -201,12 +242,29 @@ impl Availability {
                 survey.unavailable_for = None;
                 survey.serves_remote_group |= replica.is_none();
             }
-            if replica.is_none_or(|replica| replica.status().leader().is_none()) {
-                survey.missed.insert(group);
-            }
         }
         survey.failure_tolerance = FailureTolerance::of_all(tolerances);
+
+        let mut peers = self.reports.current();
+        peers.retain(|node, _| metadata.nodes.contains_key(node));
+        survey.compare_with(&peers, metadata);
         survey
+    }
+
+    /// Returns whether requests of any size succeed at a leader that this node can call. A narrow link passes
+    /// only small ones. It counts on the leader's way to its quorum too, so that no node seems better than
+    /// another if all links are narrow.
+    fn can_serve_through(&self, leader: NodeId, led: &LedGroup) -> bool {
+        let is_narrow = |node: NodeId| self.storage.transport.has_only_a_narrow_link_to(node);
+        if led.lacks_quorum {
+            return false;
+        }
+        if leader != self.storage.id {
+            return !is_narrow(leader);
+        }
+
+        let usable = led.voters.iter().filter(|&&node| self.storage.is_alive(node) && !is_narrow(node));
+        2 * usable.count() > led.voters.len()
     }
 
     fn cache_leader(&self, group: GroupId, reports: &BTreeMap<NodeId, NodeReport>) {
@@ -221,10 +279,41 @@ impl Availability {
 }
 
 impl Survey {
+    /// Records what the peers can do that this node cannot.
+    fn compare_with(&mut self, peers: &BTreeMap<NodeId, NodeReport>, metadata: &ClusterMetadata) {
+        for (&node, NodeReport { service, .. }) in peers {
+            self.has_healthy_substitute |= service.replaces_lagging(&self.served);
+
+            // A peer with outdated metadata may still list a group that has lost its slots.
+            let mut further_groups = service.groups_beyond(&self.served);
+            further_groups.retain(|&group| metadata.has_slots(group));
+            if self.better_peer.is_none() && !further_groups.is_empty() {
+                self.better_peer = Some(BetterPeer { node, further_groups, duration: Duration::ZERO });
+            }
+        }
+
+        for (&group, outage) in &mut self.outages {
+            outage.is_cut_off = (peers.is_empty() && metadata.nodes.len() > 1)
+                || peers.values().any(|peer| peer.service.groups.contains(&group))
+                || leader_of(group, peers).is_some_and(|(_, led)| !led.lacks_quorum);
+        }
+    }
+
+    fn outages_for_router(&self) -> BTreeMap<GroupId, routing::Outage> {
+        let mut outages = BTreeMap::new();
+        for (&group, &Outage { duration, is_cut_off, .. }) in &self.outages {
+            outages.insert(group, routing::Outage { duration, is_cut_off });
+        }
+        outages
+    }
+
     /// Adds the time for which the outages and the lags had lasted before this survey.
     fn continue_from(&mut self, before: &Self, elapsed: Duration) {
         if let (Some(now), Some(before)) = (&mut self.unavailable_for, before.unavailable_for) {
             *now = before + elapsed;
+        }
+        if let (Some(now), Some(before)) = (&mut self.better_peer, &before.better_peer) {
+            now.duration = before.duration + elapsed;
         }
         for (replica, duration) in &mut self.lagging {
             if let Some(&before) = before.lagging.get(replica) {
@@ -248,7 +337,6 @@ mod tests {
     use quorate_config::online::Capacity;
 
     use super::*;
-    use crate::admin_requests::LedGroup;
 
     #[test]
     fn leader_with_highest_term_wins() {
@@ -259,6 +347,7 @@ mod tests {
             capacity: Capacity::of(&Config::default()),
             group_bytes: Vec::new(),
             led: vec![one(5, 1), one(7, term)],
+            service: ServiceLevel::default(),
         };
         let reports = BTreeMap::from([
             (1, led(3)),

@@ -1,4 +1,4 @@
-//! What each node tells all others about its resources and the groups that it leads.
+//! What each node reports to all others: its resources, and the groups that it leads and serves.
 //!
 //! A report travels in the transport's status messages, and only when it has changed. Safety never depends on
 //! it.
@@ -9,19 +9,22 @@ use std::sync::Arc;
 use quorate_group::wire;
 use quorate_node::Node;
 use quorate_node::metadata::META_GROUP;
-use quorate_primitives::NodeId;
 use quorate_primitives::codec::{Decoder, put_value};
+use quorate_primitives::{GroupId, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::admin_requests::{LedGroup, NodeReport};
 use crate::changes::Changes;
+use crate::health::service_level::ServiceLevel;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, IDLE_AFTER, REPORT_INTERVAL};
 use crate::load_stats::GroupLoads;
 
 pub(crate) struct NodeReports {
     pub(crate) node: Node,
     pub(crate) loads: Arc<GroupLoads>,
+    /// What this node could do for clients at the last survey of the groups.
+    pub(crate) service: watch::Sender<ServiceLevel>,
     /// This node's last published report.
     pub(crate) published: watch::Sender<Option<NodeReport>>,
 }
@@ -58,6 +61,7 @@ impl NodeReports {
                 .map(|group| (group.id(), group.quotas().memory_bytes()))
                 .collect(),
             led,
+            service: self.service.borrow().clone(),
         }
     }
 
@@ -65,12 +69,23 @@ impl NodeReports {
     pub(crate) fn of_peers(&self) -> BTreeMap<NodeId, NodeReport> {
         let storage = self.node.storage();
         let transport = &storage.transport;
-        let encoded = transport.watch_reports().borrow().clone();
+        self.decoded(|node| {
+            transport.reaches(node)
+                && transport.unreachable_for(node) < REPORT_INTERVAL
+                && storage.is_alive(node)
+        })
+    }
+
+    /// Returns the reports of the peers whose statuses still arrive, even if no request reaches them.
+    pub(crate) fn current(&self) -> BTreeMap<NodeId, NodeReport> {
+        self.decoded(|node| self.node.storage().transport.receives_statuses_from(node))
+    }
+
+    fn decoded(&self, is_included: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, NodeReport> {
+        let encoded = self.node.storage().transport.watch_reports().borrow().clone();
         let mut reports = BTreeMap::new();
         for (node, report) in encoded {
-            let is_reachable = transport.reaches(node) && transport.unreachable_for(node) < REPORT_INTERVAL;
-            if is_reachable
-                && storage.is_alive(node)
+            if is_included(node)
                 && let Ok(report) = wire::decode(report, Decoder::value)
             {
                 reports.insert(node, report);
@@ -98,6 +113,7 @@ impl NodeReports {
         let storage = self.node.storage();
         let mut changes = Changes::of(storage, self.node.metadata_store());
         let mut limits_changed = storage.memory_limits_changed.subscribe();
+        let mut service = self.service.subscribe();
         let mut operations_before = 0;
         let mut active_at = Instant::now();
         loop {
@@ -119,6 +135,7 @@ impl NodeReports {
                 biased;
                 has_changed = changes.within(REPORT_INTERVAL) => has_changed,
                 _ = limits_changed.changed() => true,
+                _ = service.changed() => true,
             };
             if has_changed {
                 active_at = Instant::now();
@@ -133,7 +150,10 @@ impl NodeReports {
     fn has_pending_work(&self, report: &NodeReport) -> bool {
         let storage = self.node.storage();
         let Some(metadata) = self.node.metadata_store().get() else { return true };
+        let is_unserved =
+            |group: &GroupId| metadata.has_slots(*group) && !report.service.groups.contains(group);
         report.disk_shortage.is_some()
+            || metadata.groups.keys().any(is_unserved)
             || report.led.iter().any(|led| !led.lagging.is_empty())
             || storage.replicas.all().iter().any(|replica| !replica.status().is_available())
             || metadata.nodes.keys().any(|&node| !storage.is_alive(node))

@@ -28,13 +28,17 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
-use crate::health::availability::Availability;
+use crate::health::availability::{Availability, BetterPeer};
 use crate::health::health_metrics;
+use crate::health::service_level::Condition;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
 use crate::membership::{change_error, unknown_node};
 
 pub(crate) const RESUME_REMEDY: &str =
     r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
+
+/// The readiness checks that fail while a replica lags behind its leader.
+const LAG_CHECKS: [&str; 2] = ["caught-up", "slots"];
 
 /// Reports the state of this node and of the cluster.
 pub struct Status {
@@ -402,28 +406,76 @@ impl Status {
         }
     }
 
-    /// Returns whether the other nodes lack a leader of this group too, so that clients gain nothing by
-    /// avoiding this one.
-    fn is_shared_outage(&self, group: GroupId) -> bool {
-        if self.storage.replicas.get(group).is_some_and(|replica| replica.status().leader().is_some()) {
-            false
-        } else if self.has_served.load(Ordering::Relaxed) {
-            !self.availability.misses_leader_of(group)
-        } else {
+    /// Returns whether the checks skip a group whose replica is closed or has no leader. The comparison with
+    /// the peers then decides whether clients gain anything by avoiding this node.
+    fn is_exempt_from_checks(&self, group: GroupId) -> bool {
+        let router = &self.requests.router;
+        match self.storage.replicas.get(group) {
+            Some(replica) if replica.status().leader().is_some() => false,
             // A starting node may not have reached its peers yet. Without the meta group, it does not even
             // know whether it still belongs to the cluster.
-            group != META_GROUP && self.requests.router.is_down(group)
+            _ if !self.has_served.load(Ordering::Relaxed) => group != META_GROUP && router.is_down(group),
+            Some(_) => true,
+            // A closed replica cannot be repaired until its group has a leader.
+            None => router.groups_without_quorum().contains(&group),
         }
     }
 
     /// Returns whether clients should use this node, with the result of each check. A failure that the other
     /// nodes share does not count while this one can serve some keys.
     pub fn serving(&self) -> ReadyView {
+        let mut checks = self.own_checks();
+        let may_lag = self.is_in_service() && !self.availability.has_healthy_substitute();
+        for check in &mut checks {
+            if may_lag && !check.ok && LAG_CHECKS.contains(&check.name.as_str()) {
+                check.ok = true;
+                check.detail.push_str(", but no other node would do better");
+            }
+            if check.name == "leaders"
+                && let Some(BetterPeer { node, further_groups, .. }) = self.availability.better_peer()
+            {
+                check.ok = false;
+                check.detail =
+                    format!("cannot reach {}, which node {node} serves", named("group", &further_groups));
+            }
+        }
+
+        let ready = checks.iter().all(|check| check.ok);
+        self.has_served.fetch_or(ready, Ordering::Relaxed);
+        ReadyView { ready, checks }
+    }
+
+    /// Summarizes this node's own checks for its peers. The result does not depend on their service levels,
+    /// so two nodes cannot make each other unready.
+    pub(crate) fn condition(&self) -> Condition {
+        let awaits_replicas =
+            self.metadata.get().is_none_or(|metadata| self.awaited_replicas(&metadata).is_some());
+        if awaits_replicas || !self.is_in_service() {
+            return Condition::Unready;
+        }
+
+        let mut condition = Condition::Healthy;
+        for check in self.own_checks().iter().filter(|check| !check.ok) {
+            if !LAG_CHECKS.contains(&check.name.as_str()) {
+                return Condition::Unready;
+            }
+            condition = Condition::Lagging;
+        }
+        condition
+    }
+
+    /// Returns whether this node has completed its start, and can serve some keys.
+    fn is_in_service(&self) -> bool {
+        self.has_served.load(Ordering::Relaxed) && self.availability.serves_any_group()
+    }
+
+    /// Runs the readiness checks, without comparing the groups that this node and its peers serve.
+    fn own_checks(&self) -> Vec<ReadyCheck> {
         let all = self.storage.replicas.all();
         let serves_any_group = self.availability.serves_any_group();
-        let is_excused = |group: GroupId| serves_any_group && self.is_shared_outage(group);
+        let is_excused = |group: GroupId| serves_any_group && self.is_exempt_from_checks(group);
         let groups: Vec<_> = all.iter().filter(|group| !is_excused(group.id())).collect();
-        let checked = if groups.len() == all.len() { "all groups" } else { "all groups that have a quorum" };
+        let checked = if groups.len() == all.len() { "all groups" } else { "all groups that have a leader" };
         let check = |name: &str, problem: Option<String>, otherwise: &str| ReadyCheck {
             name: name.into(),
             ok: problem.is_none(),
@@ -450,7 +502,7 @@ impl Status {
         let closed = closed.filter(|&group| !is_excused(group));
         let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
         let tasks = self.dead_tasks();
-        let checks = vec![
+        vec![
             check("joined", waiting, "in a cluster"),
             leaders,
             caught_up,
@@ -463,10 +515,7 @@ impl Status {
             ),
             check("tasks", tasks, "all running"),
             check("drain", self.storage.is_draining().then(|| "the node is stopping".into()), "not stopping"),
-        ];
-        let ready = checks.iter().all(|check| check.ok);
-        self.has_served.fetch_or(ready, Ordering::Relaxed);
-        ReadyView { ready, checks }
+        ]
     }
 
     /// Describes the essential tasks that have died, if there are any.

@@ -22,7 +22,8 @@ use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::{Instant, timeout};
 
 use self::leader_cache::LeaderCache;
-use self::outages::{Outages, outage_error};
+pub use self::outages::Outage;
+use self::outages::Outages;
 use crate::deadline::left;
 use crate::errors::no_key;
 use crate::limits::{KEY_WAIT_MARGIN_MAX, NO_LEADER_RETRY_AFTER_MS, OUTAGE_ATTEMPTS, ROUTE_PAUSE};
@@ -139,8 +140,7 @@ impl Router {
             if is_down && tried >= OUTAGE_ATTEMPTS {
                 // A caller that repeats its request at once must not spin.
                 tokio::time::sleep(ROUTE_PAUSE).await;
-                let problem = format!("group {group} has no reachable leader: it has lost its quorum");
-                return Err(outage_error(group, &problem));
+                return Err(self.outage_error(group));
             }
             // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
             if !is_down && (tried > 2 || self.cached_leader_if_responsive(group).is_none()) {

@@ -18,14 +18,22 @@ use super::Router;
 use crate::limits::OUTAGE_RETRY_AFTER_MS;
 use crate::rpc::{Declined, Forwarded};
 
-/// For how long each unavailable group has been so.
+/// The state of a group in which this node reaches no leader with a quorum.
+#[derive(Debug, Clone, Copy)]
+pub struct Outage {
+    /// For how long the outage has lasted.
+    pub duration: Duration,
+    /// Whether the cause may be this node's links: another node serves the group, or all nodes are silent.
+    pub is_cut_off: bool,
+}
+
+/// The outage of each unavailable group.
 #[derive(Debug, Default)]
-pub(super) struct Outages(RwLock<BTreeMap<GroupId, Duration>>);
+pub(super) struct Outages(RwLock<BTreeMap<GroupId, Outage>>);
 
 impl Router {
-    /// Records the groups in which this node reaches no leader with a quorum, and for how long that has been
-    /// so.
-    pub fn set_outages(&self, outages: BTreeMap<GroupId, Duration>) {
+    /// Records the groups in which this node reaches no leader with a quorum.
+    pub fn set_outages(&self, outages: BTreeMap<GroupId, Outage>) {
         *self.outages.0.write() = outages;
     }
 
@@ -44,7 +52,7 @@ impl Router {
 
     /// Returns for how long a group has had no quorum, if it has none.
     pub(crate) fn outage_of(&self, group: GroupId) -> Option<Duration> {
-        let outage = *self.outages.0.read().get(&group)?;
+        let outage = self.outages.0.read().get(&group)?.duration;
         // A local replica learns of a new leader before the next report.
         let has_ended =
             self.storage.replicas.get(group).is_some_and(|replica| replica.status().is_available());
@@ -109,18 +117,33 @@ impl Router {
             if let Some(&lost) = participants.iter().find(is_lost)
                 && waits_for(&map, id)
             {
-                let detail = format!(
-                    "a key is locked by an undecided transaction that waits for group {lost}, which has no quorum"
+                let mut error = self.outage_error(lost);
+                error.detail = format!(
+                    "a key is locked by an undecided transaction that waits for group {lost}: {}",
+                    error.detail
                 );
-                return Err(Declined::Error(outage_error(lost, &detail)));
+                return Err(Declined::Error(error));
             }
         }
         Ok(())
     }
-}
 
-pub(super) fn outage_error(group: GroupId, problem: &str) -> Error {
-    let detail =
-        format!("{problem}; GET /v1/cluster/groups/{group} (`quorate doctor`) names the nodes that it needs");
-    Error::not_applied(ErrorKind::NoLeader, detail).group(group).retry_after_ms(OUTAGE_RETRY_AFTER_MS)
+    /// Returns the error for a request that does not wait for the end of a group's outage.
+    pub(super) fn outage_error(&self, group: GroupId) -> Error {
+        let is_cut_off = self.outages.0.read().get(&group).is_some_and(|outage| outage.is_cut_off);
+        let detail = if is_cut_off {
+            format!(
+                "node {} cannot reach group {group}; use another node, and run `quorate doctor` to find the \
+                 links or nodes that have failed",
+                self.id
+            )
+        } else {
+            format!(
+                "group {group} has no reachable leader: it has lost its quorum; GET /v1/cluster/groups/{group} \
+                 (`quorate doctor`) names the nodes that it needs"
+            )
+        };
+
+        Error::not_applied(ErrorKind::NoLeader, detail).group(group).retry_after_ms(OUTAGE_RETRY_AFTER_MS)
+    }
 }

@@ -16,6 +16,7 @@ use super::context::{LastContact, TransportContext};
 use super::echo::Traffic;
 use super::failure_detector_state::{Health, PeerState};
 use super::liveness::is_recent;
+use super::options::{SLOW_STATUS_HEARTBEATS, SUSPECT_HEARTBEATS};
 use super::shared_state::TransportShared;
 use crate::limits::{MONITORED_FOR, STALL_MAX};
 
@@ -24,6 +25,8 @@ use crate::limits::{MONITORED_FOR, STALL_MAX};
 pub(super) struct FailureDetector {
     last_contact: LastContact,
     last_stall: LastContact,
+    /// The last status that reported no stall.
+    last_status: LastContact,
     last_monitored: LastContact,
     silence: Mutex<Silence>,
     /// Whether anything was received in the current heartbeat interval, and since the last refused
@@ -51,6 +54,7 @@ impl FailureDetector {
         Self {
             last_contact: LastContact::default(),
             last_stall: LastContact::default(),
+            last_status: LastContact::default(),
             last_monitored: LastContact::default(),
             silence: Mutex::default(),
             fresh: AtomicBool::new(false),
@@ -83,10 +87,18 @@ impl FailureDetector {
         let mut silence = self.silence.lock();
         silence.has_status |= !is_stalled;
         silence.excused = excused;
+        if !is_stalled {
+            self.last_status.record(context);
+        }
         if is_stalled && self.silent_for(context).is_some_and(|silent| silent < STALL_MAX) {
             self.last_stall.record(context);
             self.health.lock().record_stall();
         }
+    }
+
+    pub(super) fn receives_statuses(&self, context: &TransportContext) -> bool {
+        let silence_max = context.heartbeat * (SLOW_STATUS_HEARTBEATS + SUSPECT_HEARTBEATS);
+        self.last_status.ago(context).is_some_and(|ago| ago < silence_max)
     }
 
     /// Demands the full rate of statuses for [`MONITORED_FOR`].
@@ -176,7 +188,7 @@ pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {
 #[cfg(test)]
 mod tests {
     use super::super::network_backend::Net;
-    use super::super::options::{QUIET_HEARTBEATS, SUSPECT_HEARTBEATS, Tuning};
+    use super::super::options::{QUIET_HEARTBEATS, Tuning};
     use super::*;
 
     #[tokio::test]
@@ -231,6 +243,24 @@ mod tests {
             });
             assert_eq!(gone_after, expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn statuses_are_received_from_a_peer_that_is_gone_unless_it_is_stalled() {
+        let heartbeat = Duration::from_millis(100);
+        let context = TransportContext::new(1, Net::Tcp, heartbeat, Tuning::default());
+        let detector = FailureDetector::new();
+        tokio::time::advance(heartbeat).await;
+        detector.refused(&context);
+        assert!(!detector.receives_statuses(&context));
+
+        detector.record_status(&context, false, SLOW_STATUS_HEARTBEATS);
+        tokio::time::advance(heartbeat * SLOW_STATUS_HEARTBEATS).await;
+        assert!(detector.health().is_gone() && detector.receives_statuses(&context));
+
+        tokio::time::advance(heartbeat * (SUSPECT_HEARTBEATS + 1)).await;
+        detector.record_status(&context, true, 0);
+        assert!(!detector.receives_statuses(&context));
     }
 
     #[tokio::test]

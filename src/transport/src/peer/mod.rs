@@ -407,6 +407,13 @@ impl Transport {
         self.shared.peers.detector(node)?.silent_for(&self.shared.context)
     }
 
+    /// Returns whether the statuses of a peer still arrive and report no stall, so that its
+    /// [report](Self::watch_reports) is current. They may do so although no call to that peer succeeds.
+    pub fn receives_statuses_from(&self, node: NodeId) -> bool {
+        let detector = self.shared.peers.detector(node);
+        detector.is_some_and(|detector| detector.receives_statuses(&self.shared.context))
+    }
+
     /// Returns the health of a node as this one sees it, or `None` if the node is not a peer.
     pub fn health(&self, node: NodeId) -> Option<Health> {
         Some(self.shared.peers.detector(node)?.health())
