@@ -21,7 +21,7 @@ class SecureCluster(Cluster):
         self.directory = testbed.directory
         self.ca_path = self.directory / "certs/ca.pem"
         self.installed_certificates = self.directory / "tls"
-        self.token = self.root_token = self.directory / "root-token"
+        self.root_token = self.directory / "root-token"
         self.root_token.touch(0o600)
         self.root_token.write_text(os.urandom(32).hex())
         binary = server_binary(release=True)
@@ -38,6 +38,7 @@ class SecureCluster(Cluster):
             stem = self.installed_certificates / node.name
             node.command += ["--tls-cert", f"{stem}.pem", "--tls-key", f"{stem}.key"]
         self.start()
+        self.token = self.root_token
         self.tokens = {
             name: self._make_token(name, *rules)
             for name, rules in (
