@@ -208,6 +208,14 @@ groups:
         annotations:
           summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} (threshold 3 days)"
           runbook_url: docs/operations/runbook.md#quoratecertificatealmostexpired
+      - alert: QuorateClockSkew
+        # If the leader's clock is the wrong one, this fires for its followers.
+        expr: max by (instance) (abs(quorate_group_clock_skew_seconds)) > 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of a leader by {{ $value | humanizeDuration }} (threshold 1 s)"
+          runbook_url: docs/operations/runbook.md#quorateclockskew
       - alert: QuorateMirrorBehind
         expr: quorate_mirror_lag_seconds > 60
         for: 5m

@@ -651,6 +651,27 @@ tests:
               summary: "The peer certificate of b:7070 expires in 2d 23h 40m 0s (threshold 3 days)"
               runbook_url: docs/operations/runbook.md#quoratecertificatealmostexpired
 
+  - name: a clock that stays behind fires once for its node, and one that is ahead for a moment does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_group_clock_skew_seconds{instance="a:7070", group="1"}'
+        values: '0 30 30 0.2x20'
+      - series: 'quorate_group_clock_skew_seconds{instance="b:7070", group="1"}'
+        values: '0x9 -30x12'
+      - series: 'quorate_group_clock_skew_seconds{instance="b:7070", group="2"}'
+        values: '0x9 -30x12'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuorateClockSkew
+        exp_alerts: []
+      - eval_time: 20m
+        alertname: QuorateClockSkew
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "b:7070"}
+            exp_annotations:
+              summary: "The clock of b:7070 differs from that of a leader by 30s (threshold 1 s)"
+              runbook_url: docs/operations/runbook.md#quorateclockskew
+
   - name: a persistently lagging mirror fires
     interval: 1m
     input_series:

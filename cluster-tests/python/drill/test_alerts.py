@@ -2,7 +2,7 @@
 
 import pytest
 
-from drill import backups, capacity, certificates, outages, slow, traffic
+from drill import backups, capacity, certificates, clocks, outages, slow, traffic
 from drill.drills import Drill, perform
 from drill.nodes import SecureCluster
 from drill.prometheus import Prometheus, alert_names
@@ -10,7 +10,7 @@ from support.prerequisites import require, require_root
 
 pytestmark = pytest.mark.on_disk
 
-MODULES = (certificates, outages, capacity, slow, traffic, backups)
+MODULES = (certificates, outages, capacity, slow, traffic, backups, clocks)
 DRILLS = [item for module in MODULES for item in vars(module).values() if isinstance(item, Drill)]
 # The alerts that have no drill, and why. Only deploy/prometheus/alerts_test.yml tests them.
 NOT_DRILLED = {

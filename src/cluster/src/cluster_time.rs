@@ -1,5 +1,8 @@
-//! Keeps the cluster time in the meta group's log, while clients state times (`docs/design/idempotency.md`).
+//! Keeps the times in the logs of idle groups current.
 //!
+//! Followers read the leader's wall clock from the log, so the leader logs an entry when that clock steps.
+//!
+//! The meta group's log needs the cluster time while clients state times (`docs/design/idempotency.md`).
 //! After an outage of all nodes, the cluster time resumes from the meta group's last entry. If the wall clock
 //! has been set back meanwhile, it adds nothing for the time since. The meta group can be idle for days, so
 //! the cluster time would then lie before the times that the data groups remember, and they would refuse
@@ -8,10 +11,11 @@
 use std::sync::Arc;
 
 use quorate_group::Batch;
+use quorate_node::limits::CLOCK_SKEW_MS_MAX;
 use quorate_node::metadata::META_GROUP;
 use quorate_node::requests::Requests;
 use quorate_node::storage::Storage;
-use quorate_primitives::task;
+use quorate_primitives::{GroupId, task};
 use quorate_state::command::{Command, Forget};
 use tokio::time::Instant;
 
@@ -22,15 +26,27 @@ pub(crate) fn log_if_behind(storage: &Storage, requests: &Arc<Requests>) {
     let led = storage.data_groups().filter(|group| group.leads());
     let remembered_ms = led.map(|group| group.map().read().expired_requests_until_ms()).max().unwrap_or(0);
     let Some(meta) = storage.replicas.get(META_GROUP) else { return };
-    if remembered_ms <= meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX {
-        return;
+    if remembered_ms > meta.map().read().time_ms() + CLUSTER_TIME_LAG_MS_MAX {
+        log_time(requests, META_GROUP);
     }
+}
 
+/// Logs an entry in each group that this node leads, if its wall clock disagrees with the one in the log.
+pub(crate) fn log_wall_clock_steps(storage: &Storage, requests: &Arc<Requests>) {
+    for group in storage.replicas.all() {
+        let has_stepped = |skew_ms: i64| skew_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX;
+        if group.leads() && group.clock_skew_ms().is_some_and(has_stepped) {
+            log_time(requests, group.id());
+        }
+    }
+}
+
+fn log_time(requests: &Arc<Requests>, group: GroupId) {
     // Every entry carries the time. This command changes nothing else, and a full node accepts it.
     let batch = Batch::new(&[Command::Forget(Forget { ids: Vec::new() })]);
     let writer = requests.writer.clone();
     task::spawn(async move {
         // After a failure, the next check tries again.
-        let _ = writer.write_group(META_GROUP, batch, Instant::now() + RECONCILE_INTERVAL).await;
+        let _ = writer.write_group(group, batch, Instant::now() + RECONCILE_INTERVAL).await;
     });
 }

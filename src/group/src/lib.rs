@@ -310,6 +310,18 @@ impl Group {
         self.leadership.applied.clock.synchronized_ms()
     }
 
+    /// Returns how far this node's wall clock is ahead of the one in the group's log, in ms. That is the
+    /// leader's wall clock at its last entry, plus the time since. Returns `None` as long as
+    /// [`Self::synchronized_ms`] does.
+    pub fn clock_skew_ms(&self) -> Option<i64> {
+        let unix_offset_ms = {
+            let map = self.map().read();
+            map.wall_ms().wrapping_sub(map.time_ms())
+        };
+        let logged_ms = self.synchronized_ms()?.wrapping_add(unix_offset_ms);
+        Some(quorate_runtime::clock::wall_ms().wrapping_sub(logged_ms).cast_signed())
+    }
+
     /// Waits until the map's content may have changed, or the replica has stopped. After a stop, another
     /// instance may have taken its place.
     pub async fn content_changed(&self) {

@@ -316,6 +316,14 @@ pub const BACKUP_TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// A scheduled backup is overdue if none has succeeded for this many intervals.
 pub const BACKUP_OVERDUE_INTERVALS: u64 = 2;
+/// How far the time of a backup may be ahead of the reader's clock before it counts as wrong, in ms.
+pub const BACKUP_AHEAD_MS_MAX: u64 = 60_000;
+
+/// How far two wall clocks may differ and still count as synchronized, in ms. It exceeds the delay of a
+/// message between two nodes, which is the error of the measurement.
+pub const CLOCK_SKEW_MS_MAX: u64 = 1000;
+/// How long a request for the times of all groups waits for a group that has no replica on this node.
+pub const GROUP_TIME_READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// Approximate bytes of imported data per log entry.
 pub const IMPORT_CHUNK_BYTES: usize = 512 << 10;
 /// Maximum number of function libraries in a cluster.

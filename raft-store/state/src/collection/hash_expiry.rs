@@ -74,21 +74,20 @@ impl FieldExpiry {
     }
 }
 
-/// Returns the keyspace event for the expiry in the first argument. A Unix time counts as a future one,
-/// because the planner turns a past one into a TTL of 0.
+/// Returns the keyspace event for the expiry in the first argument.
 fn expiry_events(arguments: &[Bytes]) -> &'static [&'static str] {
-    match arguments.first().map(|expiry| FieldExpiry::parse(expiry, 0)) {
-        Some(Ok(FieldExpiry::Persist)) => &["hpersist"],
-        Some(Ok(FieldExpiry::Delete)) => &["hdel"],
-        Some(Ok(FieldExpiry::AfterMs(_))) => &["hexpire"],
+    match expiry_and_time(arguments).map(|parsed| parsed.expiry) {
+        Ok(FieldExpiry::Persist) => &["hpersist"],
+        Ok(FieldExpiry::Delete) => &["hdel"],
+        Ok(FieldExpiry::AfterMs(_)) => &["hexpire"],
         _ => &[],
     }
 }
 
 fn hsetex_events(arguments: &[Bytes]) -> &'static [&'static str] {
-    match arguments.first().map(|expiry| FieldExpiry::parse(expiry, 0)) {
-        Some(Ok(FieldExpiry::Delete)) => &["hset", "hdel"],
-        Some(Ok(FieldExpiry::AfterMs(_))) => &["hset", "hexpire"],
+    match expiry_and_time(arguments).map(|parsed| parsed.expiry) {
+        Ok(FieldExpiry::Delete) => &["hset", "hdel"],
+        Ok(FieldExpiry::AfterMs(_)) => &["hset", "hexpire"],
         _ => &["hset"],
     }
 }
@@ -99,19 +98,21 @@ struct ExpiryArguments<'a> {
     /// The arguments between the expiry and the time.
     others: &'a [Bytes],
     now_ms: u64,
+    wall_ms: u64,
 }
 
 /// Splits off the expiry, which is the first argument, and the group time, which is in the last.
 fn expiry_and_time(arguments: &[Bytes]) -> Result<ExpiryArguments<'_>, Rejection> {
     let [expiry, others @ .., times] = arguments else { return Err(syntax_error()) };
     let ([now_ms, wall_ms], []) = times.as_chunks() else { return Err(syntax_error()) };
-    let expiry = FieldExpiry::parse(expiry, u64::from_le_bytes(*wall_ms))?;
-    Ok(ExpiryArguments { expiry, others, now_ms: u64::from_le_bytes(*now_ms) })
+    let wall_ms = u64::from_le_bytes(*wall_ms);
+    let expiry = FieldExpiry::parse(expiry, wall_ms)?;
+    Ok(ExpiryArguments { expiry, others, now_ms: u64::from_le_bytes(*now_ms), wall_ms })
 }
 
 /// `hexpire ttl nx|xx|gt|lt|always field …`
 fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let ExpiryArguments { expiry, others, now_ms } = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others, now_ms, .. } = expiry_and_time(arguments)?;
     let (condition, fields) = others.split_first().ok_or_else(syntax_error)?;
     let (new, done) = match expiry {
         FieldExpiry::AfterMs(ttl_ms) => (now_ms.saturating_add(ttl_ms), CHANGED),
@@ -142,7 +143,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
 
 /// `hgetex expiry field …`
 fn hgetex(hash: &mut Hash, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
-    let ExpiryArguments { expiry, others: fields, now_ms } = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others: fields, now_ms, .. } = expiry_and_time(arguments)?;
     get_and_expire(hash, fields, expiry, now_ms, budget)
 }
 
@@ -172,7 +173,7 @@ fn get_and_expire(
 
 /// `hsetex expiry fnx|fxx|always field value …`
 fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let ExpiryArguments { expiry, others, now_ms } = expiry_and_time(arguments)?;
+    let ExpiryArguments { expiry, others, now_ms, .. } = expiry_and_time(arguments)?;
     let (condition, pairs) = others.split_first().ok_or_else(syntax_error)?;
     let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
     let is_allowed = match &condition[..] {
@@ -192,10 +193,16 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
 /// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is
 /// written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
 fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let ExpiryArguments { expiry, now_ms, .. } = expiry_and_time(arguments)?;
-    let ttl_ms = if let FieldExpiry::AfterMs(ttl_ms) = expiry { ttl_ms } else { 0 };
+    let ExpiryArguments { expiry, now_ms, wall_ms, .. } = expiry_and_time(arguments)?;
+
+    // The TTL is negative if a Unix time has passed, so that the later deadlines keep their Unix times.
+    let ttl_ms = match (expiry, &arguments[0][..]) {
+        (_, [b'@', at_ms @ ..]) => integer(at_ms)?.saturating_sub_unsigned(wall_ms),
+        (FieldExpiry::AfterMs(ttl_ms), _) => ttl_ms.cast_signed(),
+        _ => 0,
+    };
     if let Some(earliest) = hash.next_deadline() {
-        hash.shift_deadlines(now_ms.saturating_add(ttl_ms).wrapping_sub(earliest).cast_signed());
+        hash.shift_deadlines(ttl_ms.saturating_add(now_ms.wrapping_sub(earliest).cast_signed()));
     }
     Ok(CollectionReply::Null)
 }

@@ -18,7 +18,8 @@ pub enum Expiry {
     JitteredMs(u64),
     /// The key's current deadline, if any. A new key gets that of [`Expiry::Default`].
     Keep,
-    /// The key expires at this Unix time, in ms, by the wall clock in the log. It gets no jitter.
+    /// The key expires at this Unix time, in ms, by the wall clock in the log. It gets no jitter. If the time
+    /// has passed, the write deletes the key.
     AtMs(u64),
 }
 
@@ -26,6 +27,11 @@ impl Expiry {
     /// Returns the same expiry without jitter.
     pub(crate) fn without_jitter(self) -> Self {
         if let Self::JitteredMs(ms) = self { Self::AfterMs(ms) } else { self }
+    }
+
+    /// Returns whether this is a Unix time that the wall clock `wall_ms` has reached.
+    pub(crate) fn has_passed(self, wall_ms: u64) -> bool {
+        matches!(self, Self::AtMs(at_ms) if at_ms <= wall_ms)
     }
 
     /// Converts a Unix time to the TTL that remains when the wall clock is `wall_ms`.

@@ -6,8 +6,8 @@ use quorate_primitives::key::Key;
 use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::{
-    Access, Command, CommandCodec, Condition, Content, Expiry, Growth, Rejection, ReplicatedCommand, Reply,
-    TxnId, content, key, put_content, put_key,
+    Access, Command, CommandCodec, Condition, Content, Delete, Expiry, Growth, Rejection, ReplicatedCommand,
+    Reply, TxnId, content, key, put_content, put_key,
 };
 use crate::chunk::Value;
 use crate::map::{Change, KeyLocation, RecordValue, Stamp, TtlMap};
@@ -53,6 +53,9 @@ impl Set {
         change.is_lock |= keeps_lock;
         let Some(id) = self.content.staged_id() else {
             map.invalidations.check_tags(at, &self.content, self.condition)?;
+            if self.expiry.has_passed(map.wall_ms()) {
+                return self.delete(map);
+            }
             if self.content.field_deadline().is_some() {
                 let mut content = self.content.clone();
                 content.shift_field_deadlines(map.time_ms().cast_signed());
@@ -63,10 +66,20 @@ impl Set {
         let Value { mut content, bytes } = map.staged.get(id)?.clone();
         content.shift_field_deadlines(map.time_ms().cast_signed());
         map.invalidations.check_tags(at, &content, self.condition)?;
-        let written =
-            map.write(at, Change { content: &content, value: RecordValue::Owned(bytes), ..change })?;
+        let reply = if self.expiry.has_passed(map.wall_ms()) {
+            self.delete(map)?
+        } else {
+            let change = Change { content: &content, value: RecordValue::Owned(bytes), ..change };
+            Reply::Written(map.write(at, change)?)
+        };
         map.staged.remove(id);
-        Ok(Reply::Written(written))
+        Ok(reply)
+    }
+
+    /// Deletes the key, in place of writing a value whose expiry time has passed.
+    #[cold]
+    fn delete(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        Delete { key: self.key.clone(), condition: Condition::None }.apply(map)
     }
 
     /// Returns whether the command succeeds whatever the map contains, provided that the group owns the slot.

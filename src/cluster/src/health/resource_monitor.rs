@@ -132,6 +132,7 @@ impl NodeMonitor {
             self.storage.close_diverged().await;
             self.storage.check_views();
             cluster_time::log_if_behind(&self.storage, &self.requests);
+            cluster_time::log_wall_clock_steps(&self.storage, &self.requests);
             quorate_alloc::free_cached_blocks();
             quorate_alloc::measure_gaps();
             if Instant::now() >= next_warning && self.warn_of_gaps() {

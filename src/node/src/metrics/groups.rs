@@ -8,12 +8,14 @@ use parking_lot::Mutex;
 use quorate_api::types::{GroupView, ReplicaView};
 use quorate_group::{AppendTimes, Group};
 use quorate_primitives::{GroupId, NodeId};
+use quorate_runtime::clock::wall_ms;
 use quorate_state::map::MapStats;
 use quorate_telemetry::metrics::Scrape;
 
 pub(super) fn metrics(groups: &[Arc<Group>], scrape: &mut Scrape) {
     states(groups, scrape);
     expiry(groups, scrape);
+    clocks(groups, scrape);
     replication(groups, scrape);
     losses(groups, scrape);
 }
@@ -74,6 +76,18 @@ fn expiry(groups: &[Arc<Group>], scrape: &mut Scrape) {
     let lags = groups.iter().map(|group| (group.id(), group.status().expiry_lag()));
     let help = "Maximum current expiry delay: how far group time lags while a key is due to expire.";
     scrape.gauge("quorate_group_expiry_lag_seconds", help).by("group", lags);
+}
+
+/// Compares this node's wall clock with the clocks of each group from which it has received a time.
+fn clocks(groups: &[Arc<Group>], scrape: &mut Scrape) {
+    let skews = groups.iter().filter_map(|group| Some((group.id(), group.clock_skew_ms()? as f64 / 1e3)));
+    let help = "How far this node's wall clock is ahead of that of the group's leader; negative if behind.";
+    scrape.gauge("quorate_group_clock_skew_seconds", help).by("group", skews);
+
+    let offset_s = |time_ms: u64| (time_ms as f64 - wall_ms() as f64) / 1e3;
+    let offsets = groups.iter().filter_map(|group| Some((group.id(), offset_s(group.synchronized_ms()?))));
+    let help = "How far group time is ahead of this node's wall clock; negative if behind.";
+    scrape.gauge("quorate_group_time_offset_seconds", help).by("group", offsets);
 }
 
 /// Reports the progress of the replicas of groups led here. Only a leader knows it.

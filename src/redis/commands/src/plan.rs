@@ -26,8 +26,8 @@ pub struct Context {
     pub databases: NamespaceId,
     /// The maximum size of a value after the command, in bytes.
     pub value_bytes_max: usize,
-    /// The wall clock when the command was read, as a Unix timestamp in ms. Absolute expiry times are
-    /// relative to it.
+    /// The wall clock when the command was read, as a Unix timestamp in ms. It does not decide whether
+    /// an absolute expiry time has passed, because the leader's clock may differ.
     pub wall_ms: u64,
     /// A random seed, new for each command.
     pub seed: u64,

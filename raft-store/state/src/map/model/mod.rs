@@ -378,7 +378,10 @@ impl Model {
         let deadline = match (c.expiry, &old) {
             (Expiry::Never, _) => None,
             (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
-            (Expiry::AtMs(at_ms), _) => Some(self.after(at_ms.saturating_sub(self.wall_ms))),
+            (Expiry::AtMs(at_ms), _) if at_ms <= self.wall_ms => {
+                return self.delete(&Delete { key: c.key.clone(), condition: Condition::None });
+            }
+            (Expiry::AtMs(at_ms), _) => Some(self.after(at_ms - self.wall_ms)),
             (Expiry::JitteredMs(ms), _)
                 if matches!(c.condition, Condition::None | Condition::TagsSince(_)) =>
             {

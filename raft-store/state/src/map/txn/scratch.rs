@@ -153,6 +153,14 @@ impl DryRun {
         }
     }
 
+    /// Moves the frozen clock to the Unix time `time_ms`. No key may have been added yet.
+    pub fn set_time(&mut self, time_ms: u64) {
+        debug_assert!(self.read.is_empty());
+        let mut map = empty(time_ms, self.map.keyspace.ttl_policies().clone());
+        std::mem::swap(&mut map.events, &mut self.map.events);
+        self.map = map;
+    }
+
     /// Sets whether [`Self::commands`] carries the keyspace events of the commands that run from now on.
     pub fn record_events(&mut self, is_enabled: bool) {
         self.map.events.enable(is_enabled);

@@ -168,8 +168,8 @@ impl KeyEvents {
     pub(crate) fn emit_command(&mut self, command: &Command, keys: KeyView<'_>) {
         let generic = EventClass::Generic;
         match command {
-            Command::Set(set) => self.emit_set(set),
-            Command::CompareAndSet(compare) => self.emit_set(&compare.set),
+            Command::Set(set) => self.emit_set(set, keys),
+            Command::CompareAndSet(compare) => self.emit_set(&compare.set, keys),
             Command::CompareAndDelete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Append(append) => self.emit(&append.key, EventClass::String, "append"),
             Command::SetRange(range) if range.offset == SetRange::AT_END => {
@@ -207,7 +207,7 @@ impl KeyEvents {
             Command::Store(store) => self.emit(&store.to, generic, "del"),
             Command::OnCollection(on) => {
                 let class = EventClass::Collection(on.call.command.kind());
-                for name in on.call.events() {
+                for name in on.call.at(keys.keyspace.time_ms(), keys.keyspace.wall_ms()).events() {
                     self.emit(&on.key, class, name);
                 }
                 if keys.visible(KeyLocation::of(&on.key)).is_none() {
@@ -219,7 +219,10 @@ impl KeyEvents {
         }
     }
 
-    fn emit_set(&mut self, set: &Set) {
+    fn emit_set(&mut self, set: &Set, keys: KeyView<'_>) {
+        if set.expiry.has_passed(keys.keyspace.wall_ms()) {
+            return self.emit(&set.key, EventClass::Generic, "del");
+        }
         self.emit_write(&set.key, &set.content);
         if matches!(set.expiry, Expiry::AfterMs(_) | Expiry::JitteredMs(_) | Expiry::AtMs(_)) {
             self.emit(&set.key, EventClass::Generic, "expire");
@@ -279,6 +282,20 @@ mod tests {
             format!("{}:{} {}", event.class.letter(), event.name, event.key.user_key().escape_ascii())
         };
         map.events().take().into_iter().map(format_event).collect()
+    }
+
+    #[test]
+    fn unix_time_that_has_passed_emits_a_deletion() {
+        let mut map = TtlMap::owning_all();
+        map.events().enable(true);
+
+        apply(&mut map, 1000, &[set("k", Expiry::Never), on_list("hset", &["a", "1", "b", "2"])]);
+        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), ["g:del k"]);
+        assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), [""; 0]);
+
+        let expire_field = |at| on_list("hexpire", &[at, "always", "a"]);
+        assert_eq!(apply(&mut map, 1000, &[expire_field("@1001")]), ["h:hexpire l"]);
+        assert_eq!(apply(&mut map, 1000, &[expire_field("@1000")]), ["h:hdel l"]);
     }
 
     #[test]

@@ -1,9 +1,7 @@
 //! `DUMP` and `RESTORE`, using Redis's serialization format so that values can be moved to and from Redis.
 
 use bytes::Bytes;
-use quorate_state::command::{
-    Command, Condition, Content, Delete, Expiry, OnCollection, Rejection, Reply, Set, Txn,
-};
+use quorate_state::command::{Command, Condition, Content, Expiry, OnCollection, Rejection, Reply, Set, Txn};
 use quorate_state::map::{Entry, ValuePart};
 use quorate_state::rdb::RdbValue;
 
@@ -95,7 +93,7 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, ttl, dump], options) = at_least(args)?;
     let key = key(context, name)?;
     let options = RestoreOptions::parse(options)?;
-    let (ttl, restored) = match parse_ttl_and_value(context, ttl, dump) {
+    let (ttl, content, value) = match parse_ttl_and_value(context, ttl, dump) {
         Ok(read) => read,
         // Redis reports an existing key before an invalid TTL or payload.
         Err(error) if !options.replaces => {
@@ -103,28 +101,22 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
         }
         Err(error) => return Err(error),
     };
-    let remaining_ms = if options.is_absolute { ttl.saturating_sub(context.wall_ms) } else { ttl };
     let condition = if options.replaces { Condition::None } else { Condition::Absent };
     let expiry = match ttl {
         0 => Expiry::Never,
         at_ms if options.is_absolute => Expiry::AtMs(at_ms),
         ttl_ms => Expiry::AfterMs(ttl_ms),
     };
-    let command = match restored {
-        Some((content, value)) if ttl == 0 || remaining_ms > 0 => {
-            set_with_unix_field_deadlines(context, Set { key, value, content, expiry, condition })?
-        }
-        // The key has expired, or all its fields have.
-        _ => Command::Delete(Delete { key, condition }),
-    };
+    let command = set_with_unix_field_deadlines(Set { key, value, content, expiry, condition })?;
     Ok(write_one(command, restore_reply))
 }
 
 /// Returns the command for a `Set` whose field deadlines, if it has any, are Unix times.
-fn set_with_unix_field_deadlines(context: &Context, mut set: Set) -> Result<Command, Value> {
+fn set_with_unix_field_deadlines(mut set: Set) -> Result<Command, Value> {
     let Some(earliest_ms) = set.content.field_deadline() else { return Ok(Command::Set(set)) };
-    // `Set` takes TTLs, which count from a later moment than this one. The second command corrects that.
-    set.content.shift_field_deadlines(-context.wall_ms.cast_signed());
+    // `Set` takes TTLs, but only the leader's clock can convert Unix times. The earliest field therefore gets
+    // a TTL of 1 ms, and the second command moves all deadlines to their Unix times.
+    set.content.shift_field_deadlines(1 - earliest_ms.cast_signed());
     let align =
         OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };
     let watched = (set.condition != Condition::None).then(|| (set.key.clone(), set.condition));
@@ -143,22 +135,15 @@ fn restore_reply(reply: Reply) -> Value {
     }
 }
 
-/// Returns the TTL and the value, which is `None` for a hash whose fields have all expired.
-fn parse_ttl_and_value(
-    context: &Context,
-    ttl: &[u8],
-    dump: &Bytes,
-) -> Result<(u64, Option<(Content, Bytes)>), Value> {
+/// Returns the TTL, and the content and the value of the payload.
+fn parse_ttl_and_value(context: &Context, ttl: &[u8], dump: &Bytes) -> Result<(u64, Content, Bytes), Value> {
     let ttl = parse_in_range(ttl, i64::MAX, "Invalid TTL value, must be >= 0")?;
-    match RdbValue::load(dump).map_err(Value::err)?.without_expired_fields(context.wall_ms) {
-        None => Ok((ttl, None)),
-        Some(RdbValue::String(value)) if value.len() > context.value_bytes_max => {
+    match RdbValue::load(dump).map_err(Value::err)? {
+        RdbValue::String(value) if value.len() > context.value_bytes_max => {
             Err(above_value_max(context.value_bytes_max))
         }
-        Some(RdbValue::String(value)) => Ok((ttl, Some((Content::Octets, value)))),
-        Some(RdbValue::Collection(collection)) => {
-            Ok((ttl, Some((Content::Collection(collection), Bytes::new()))))
-        }
+        RdbValue::String(value) => Ok((ttl, Content::Octets, value)),
+        RdbValue::Collection(collection) => Ok((ttl, Content::Collection(collection), Bytes::new())),
     }
 }
 

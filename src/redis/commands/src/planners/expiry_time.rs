@@ -1,8 +1,8 @@
 //! Expiry times in command arguments: seconds or milliseconds, relative or as a Unix timestamp.
 //!
 //! A timestamp reaches the store as it is, and the key's group converts it to group time, so that it can be
-//! read back exactly. The node that receives a command only checks whether the time has passed, using its own
-//! wall clock.
+//! read back exactly. The group also decides whether the time has passed, by its leader's wall clock. The
+//! clock of the node that receives a command may be wrong.
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
@@ -44,8 +44,8 @@ impl ExpiryFormat {
         let at_ms = self.at_ms(context, integer(amount)?).ok_or_else(|| invalid(command))?;
         let at_ms = u64::try_from(at_ms).unwrap_or(0);
         Ok(match self {
-            Self::ExAt | Self::PxAt if at_ms > context.wall_ms => ExpiryTime::AtMs(at_ms),
-            _ => ExpiryTime::AfterMs(at_ms.saturating_sub(context.wall_ms)),
+            Self::ExAt | Self::PxAt => ExpiryTime::AtMs(at_ms),
+            Self::Ex | Self::Px => ExpiryTime::AfterMs(at_ms.saturating_sub(context.wall_ms)),
         })
     }
 
@@ -66,9 +66,9 @@ impl ExpiryFormat {
 /// When a key or a field expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExpiryTime {
-    /// After a TTL, which is 0 for any time that has passed.
+    /// After a TTL, which is 0 if the argument was negative.
     AfterMs(u64),
-    /// At a Unix time in the future.
+    /// At a Unix time, which may have passed.
     AtMs(u64),
 }
 

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorate_primitives::key::Key;
 use quorate_state::command::{
-    Command, CompareAndDelete, CompareAndSet, Condition, Content, Delete, Expiry, Rejection, Reply, Set,
+    Command, CompareAndDelete, CompareAndSet, Condition, Content, Expiry, Rejection, Reply, Set,
     ValueCondition,
 };
 
@@ -165,19 +165,13 @@ fn getset(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-/// Builds the store command for a write: a delete if the value would expire immediately.
+/// Builds the store command for a write.
 pub(super) fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
-    match expiry {
-        Expiry::JitteredMs(0) => Command::Delete(Delete { key, condition }),
-        expiry => Command::Set(Set { key, value, content: Content::Octets, expiry, condition }),
-    }
+    Command::Set(Set { key, value, content: Content::Octets, expiry, condition })
 }
 
 /// Like [`write_command`], for a write that depends on the current value.
 fn compare_command(key: Key, value: Bytes, expiry: Expiry, only: ValueCondition) -> Command {
-    if expiry == Expiry::JitteredMs(0) {
-        return Command::CompareAndDelete(CompareAndDelete { only, key });
-    }
     // Any condition disables the TTL jitter.
     let set = Set { key, value, content: Content::Octets, expiry, condition: Condition::StringOrAbsent };
     Command::CompareAndSet(CompareAndSet { only, set: Box::new(set) })

@@ -25,12 +25,13 @@ use quorate_commands::protocol::Value;
 use quorate_config::Consistency;
 use quorate_lua::limits::SCRIPT_TIME_MAX;
 use quorate_lua::{LimitExceeded, MemoryPolicy, ScriptHost};
+use quorate_node::limits::CLOCK_SKEW_MS_MAX;
 use quorate_node::{Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, TransferCharge};
-use quorate_primitives::Few;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
+use quorate_primitives::{Few, GroupId};
 use quorate_runtime::{clock, random};
 use quorate_state::command::{Access, Command, Condition, Content, Rejection, Reply, Txn};
 use quorate_state::map::{DryRun, Entry, ValuePart};
@@ -335,8 +336,26 @@ impl Overlay {
         Ok(())
     }
 
+    /// Makes the commands run by the wall clock of a group's leader, if this node's clock differs from it.
+    /// Otherwise this node would decide whether a Unix time has passed. No key may have been added yet.
+    fn adopt_leader_clock(&mut self, group: GroupId) {
+        let replica = self.node.storage().replicas.get(group);
+        let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };
+
+        if let Some(skew_ms) = replica.clock_skew_ms()
+            && skew_ms.unsigned_abs() > CLOCK_SKEW_MS_MAX
+        {
+            self.context.wall_ms = clock::wall_ms().saturating_add_signed(-skew_ms);
+            self.scratch.set_time(self.context.wall_ms);
+        }
+    }
+
     /// Adds a key as it was read.
     async fn add(&mut self, key: Key, found: ReadOk) -> Result<(), Value> {
+        if self.read_set.is_empty() {
+            self.adopt_leader_clock(found.group);
+        }
+
         self.read_set.push((key.clone(), found.unchanged()));
         self.read_key_bytes += key.user_key().len() as u64;
         // A stale read reports the time of the last log entry, which may be a second old.

@@ -112,8 +112,8 @@ fn write_flag_matches_plan() {
 }
 
 #[test]
-fn expiry_in_the_past_deletes_key() {
-    assert_eq!(write_kinds("SET k v PXAT 1"), ["delete"]);
+fn store_decides_whether_an_expiry_time_has_passed() {
+    assert_eq!(write_kinds("SET k v PXAT 1"), ["set"]);
     assert_eq!(write_kinds("SET k v PX 1"), ["set"]);
     assert_eq!(write_kinds("EXPIRE k 0"), ["expire"]);
 }
