@@ -94,6 +94,8 @@ pub enum BackupState {
     Failing,
     /// No backup has succeeded for two intervals, although none has failed.
     Overdue,
+    /// The time of the last backup is in the future, so a clock is wrong or has been.
+    Misdated,
 }
 
 impl BackupState {
@@ -104,12 +106,13 @@ impl BackupState {
             Self::Ok => "ok",
             Self::Failing => "failing",
             Self::Overdue => "overdue",
+            Self::Misdated => "misdated",
         }
     }
 
     /// Returns whether an operator must act.
     pub fn is_problem(self) -> bool {
-        matches!(self, Self::Failing | Self::Overdue)
+        matches!(self, Self::Failing | Self::Overdue | Self::Misdated)
     }
 }
 

@@ -13,9 +13,9 @@ const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
 const UNITS = [[DAY_MS, 'day'], [HOUR_MS, 'hour'], [60_000, 'minute'], [1000, 'second'], [1, 'millisecond']];
 const DEFAULTS = { location: '', every_ms: HOUR_MS, full_every_ms: DAY_MS, keep_ms: 7 * DAY_MS };
 const DURATIONS = [['every_ms', 'Backup every'], ['full_every_ms', 'Full backup every'], ['keep_ms', 'Keep for']];
-const STATES = { ok: '✓ Backups are up to date', pending: '… Waiting for the first backup', failing: '▲ Backups are failing', overdue: '▲ A backup is overdue' };
+const STATES = { ok: '✓ Backups are up to date', pending: '… Waiting for the first backup', failing: '▲ Backups are failing', overdue: '▲ A backup is overdue', misdated: '▲ A clock is wrong' };
 
-const isBad = (status) => ['failing', 'overdue'].includes(status?.state);
+const isBad = (status) => ['failing', 'overdue', 'misdated'].includes(status?.state);
 const summary = (status) => `${STATES[status.state]}: ${status.detail}`;
 const unitOf = (ms) => UNITS.find(([size]) => ms % size === 0);
 

@@ -29,7 +29,7 @@ use quorate_node::Node;
 use quorate_node::catalog::functions::Functions;
 use quorate_node::catalog::store::MetadataStore;
 use quorate_node::limits::{ADMIN_RPC_TIMEOUT, ROUTE_PAUSE};
-use quorate_node::metadata::{ClusterMetadata, random_id};
+use quorate_node::metadata::{ClusterMetadata, META_GROUP, random_id};
 use quorate_node::reads::view_reader::{ViewReader, malformed_piece};
 use quorate_node::requests::Requests;
 use quorate_node::rpc::json;
@@ -154,6 +154,7 @@ impl Backups {
             id: random_id(),
             cluster_id: metadata.cluster_id.clone(),
             taken_ms: wall_ms(),
+            cluster_time_ms: self.storage.time_of(META_GROUP),
             based_on: since.map(|since| since.id),
             stored_keys: checkpoint.groups.values().map(|group| group.keys).sum(),
             namespaces: namespaces.collect(),

@@ -1,7 +1,6 @@
 //! Scheduled backups. The meta group's leader takes them, and every node uses the same destination.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -36,6 +35,9 @@ impl Backups {
                 continue;
             }
             let started_ms = wall_ms();
+            if let Some(ahead_ms) = schedule.ahead_ms(started_ms) {
+                tracing::warn!(ahead_ms, "the backup schedule has a time in the future; check the clocks");
+            }
             let (taken_ms, result) = match self.take_backup(&schedule).await {
                 Ok(saved) => {
                     tracing::info!(name = saved.name, bytes = saved.bytes, keys = saved.keys, "backup taken");
@@ -61,9 +63,8 @@ impl Backups {
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
         // A directory that does not exist yet contains no backups.
         let all = destination.list().await.unwrap_or_default();
-        let since = destination
-            .base_for_increment(all, &cluster_id, wall_ms().saturating_sub(schedule.full_every_ms))
-            .await;
+        let base_since_ms = self.storage.time_of(META_GROUP).saturating_sub(schedule.full_every_ms);
+        let since = destination.base_for_increment(all, &cluster_id, base_since_ms).await;
         let since = match since {
             Ok(since) => since,
             Err(error) => {
@@ -96,7 +97,7 @@ impl Backups {
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
         let all = destination.list().await?;
         // Newest first, so that an interruption leaves no incremental backup without its full backup.
-        let mut old = expired(&all, &cluster_id, Duration::from_millis(schedule.keep_ms), wall_ms());
+        let mut old = expired(&all, &cluster_id, schedule);
         old.reverse();
         for backup in old {
             destination.remove(&backup.name).await?;

@@ -3,6 +3,7 @@
 //! A node produces the backup stream. The CLI, or a node that executes the backup schedule, writes it to a
 //! [`BackupStorage`].
 
+mod history;
 mod local;
 mod reader;
 #[cfg(feature = "s3")]
@@ -19,10 +20,11 @@ use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
 use serde::{Deserialize, Serialize};
 
+pub use history::{expired, has_doubtful_time};
 pub use reader::{BackupKeys, OpenBackup};
 pub(crate) use storage::check_schedule;
 pub use storage::{BackupStorage, DamagedBackup, StoredBackup};
-pub use writer::{SavedBackup, expired, save, save_observed};
+pub use writer::{SavedBackup, save, save_observed};
 
 /// Why a backup cannot be written or read.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +63,9 @@ pub struct BackupHead {
     pub cluster_id: String,
     /// The point in time of the backup, as Unix time in ms.
     pub taken_ms: u64,
+    /// The cluster time of the backup, in ms. Unlike `taken_ms`, it ignores a step of a node's wall clock.
+    #[serde(default)]
+    pub cluster_time_ms: u64,
     /// For an incremental backup, the id of the full backup that contains its unchanged keys. `None` for a
     /// full backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]

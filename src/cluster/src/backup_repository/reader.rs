@@ -118,7 +118,8 @@ impl OpenBackup {
 
 impl BackupStorage {
     /// Returns the full backup on which the next increment of a cluster can be based: the newest of `all`, if
-    /// it was taken after `after_ms`. Reads all its checksums, because an increment is useless without it.
+    /// it was taken at the cluster time `since_ms` or later. Reads all its checksums, because an increment is
+    /// useless without it.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.
@@ -126,13 +127,13 @@ impl BackupStorage {
         &self,
         all: Vec<StoredBackup>,
         cluster_id: &str,
-        after_ms: u64,
+        since_ms: u64,
     ) -> BackupResult<Option<StoredBackup>> {
         // Several clusters may share the location, and a cluster accepts only its own backup as the base.
         let newest = all
             .into_iter()
             .rfind(|backup| backup.head.based_on.is_none() && backup.head.cluster_id == cluster_id);
-        let Some(base) = newest.filter(|base| base.head.taken_ms > after_ms) else { return Ok(None) };
+        let Some(base) = newest.filter(|base| base.head.cluster_time_ms >= since_ms) else { return Ok(None) };
         let mut file = OpenBackup::new(self, &base.name).await?;
         while file.packed_page().await?.is_some() {}
         Ok(Some(base))

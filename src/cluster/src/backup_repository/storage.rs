@@ -10,7 +10,7 @@ use quorate_primitives::redact::{has_credentials, redact_url};
 use quorate_state::backup::{BackupFrame, BackupReader};
 
 use super::local::{DirReader, DirWriter};
-use super::{BackupHead, BackupResult, BackupStorageError, local};
+use super::{BackupHead, BackupResult, BackupStorageError, history, local};
 
 #[cfg(feature = "s3")]
 use super::s3::{Bucket, BucketReader, BucketWriter};
@@ -131,7 +131,7 @@ impl BackupStorage {
                 Err(error) => return Err(error),
             }
         }
-        backups.sort_by_key(|backup| backup.head.taken_ms);
+        history::sort(&mut backups);
         damaged.sort_by(|left, right| left.name.cmp(&right.name));
         Ok((backups, damaged))
     }

@@ -1,5 +1,4 @@
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -56,6 +55,7 @@ impl Source {
             id: id.into(),
             cluster_id: "c1".into(),
             taken_ms,
+            cluster_time_ms: taken_ms,
             based_on: since.map(|since| since.id.clone()),
             stored_keys: 0,
             namespaces: BTreeMap::new(),
@@ -206,40 +206,6 @@ async fn incremental_backup_without_base_is_rejected() {
     let incremental = source.save(source.frames("part", 2_000, Some(&full.head))).await.unwrap();
     source.storage().remove(&full.name).await.unwrap();
     assert!(source.read(&incremental.name).await.unwrap_err().to_string().contains("missing"));
-}
-
-#[test]
-fn full_backups_expire_with_their_incrementals() {
-    let stored = |id: &str, taken_ms, based_on: Option<&str>, cluster: &str| StoredBackup {
-        name: id.into(),
-        bytes: 1,
-        head: BackupHead {
-            id: id.into(),
-            cluster_id: cluster.into(),
-            taken_ms,
-            based_on: based_on.map(Into::into),
-            stored_keys: 0,
-            namespaces: BTreeMap::new(),
-            libraries: Vec::new(),
-            versions: Vec::new(),
-        },
-    };
-    let all = [
-        stored("a", 1_000, None, "c1"),
-        stored("a1", 1_500, Some("a"), "c1"),
-        stored("b", 2_000, None, "c1"),
-        stored("other", 2_000, None, "c2"),
-        stored("b1", 3_500, Some("b"), "c1"),
-        stored("c", 4_000, None, "c1"),
-    ];
-    let gone = |now_ms| {
-        let gone = expired(&all, "c1", Duration::from_secs(1), now_ms);
-        gone.into_iter().map(|backup| backup.name.as_str()).collect::<Vec<_>>()
-    };
-    assert_eq!(gone(2_400), [""; 0]);
-    assert_eq!(gone(2_600), ["a", "a1"]);
-    assert_eq!(gone(4_400), ["a", "a1"], "an incremental backup of b is recent");
-    assert_eq!(gone(99_000), ["a", "a1", "b", "b1"], "the last full backup is kept");
 }
 
 #[tokio::test]

@@ -1,6 +1,4 @@
-//! Writes a cluster's backup stream to storage, and finds backups that are past their retention period.
-
-use std::time::Duration;
+//! Writes a cluster's backup stream to storage.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -8,7 +6,7 @@ use quorate_api::error::Error;
 use quorate_state::backup::{BackupFrame, BackupReader};
 
 use super::storage::StorageWriter;
-use super::{BackupEnd, BackupHead, BackupResult, BackupStorage, BackupStorageError, StoredBackup};
+use super::{BackupEnd, BackupHead, BackupResult, BackupStorage, BackupStorageError};
 
 /// A backup that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,24 +111,4 @@ async fn copy(
 
 fn interrupted() -> BackupStorageError {
     BackupStorageError::Cluster("the backup stream was interrupted".into())
-}
-
-/// Returns the backups that can be deleted at `now_ms`. A full backup expires with its incremental backups,
-/// once all of them are older than `keep`. The last full backup never expires, nor do backups of other
-/// clusters.
-pub fn expired<'a>(
-    backups: &'a [StoredBackup],
-    cluster_id: &str,
-    keep: Duration,
-    now_ms: u64,
-) -> Vec<&'a StoredBackup> {
-    let own = || backups.iter().filter(|backup| backup.head.cluster_id == cluster_id);
-    let full_id_of = |backup: &StoredBackup| backup.head.based_on.clone().unwrap_or(backup.head.id.clone());
-    let newest = own().rfind(|backup| backup.head.based_on.is_none()).map(|backup| &backup.head.id);
-    let is_recent =
-        |backup: &StoredBackup| u128::from(now_ms.saturating_sub(backup.head.taken_ms)) < keep.as_millis();
-    let is_needed = |full: &String| {
-        Some(full) == newest || own().any(|backup| full_id_of(backup) == *full && is_recent(backup))
-    };
-    own().filter(|backup| !is_needed(&full_id_of(backup))).collect()
 }

@@ -3,7 +3,9 @@
 use quorate_api::types::{BackupState, BackupStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX};
+use crate::limits::{
+    BACKUP_AHEAD_MS_MAX, BACKUP_EVERY_MIN, BACKUP_OVERDUE_INTERVALS, BACKUP_RETRY_PAUSE, BACKUP_TIME_MAX,
+};
 
 /// Why the intervals or times of a [`BackupSchedule`] are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -100,19 +102,36 @@ impl BackupSchedule {
         let is_paused = self
             .failed_ms
             .is_some_and(|failed_ms| u128::from(now_ms.abs_diff(failed_ms)) < BACKUP_RETRY_PAUSE.as_millis());
-        !is_paused && self.last_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.every_ms)
+
+        // If the last backup is from the future, its age is unknown. A new backup records a usable time.
+        let has_elapsed = |last_ms: u64| now_ms.abs_diff(last_ms) >= self.every_ms;
+        !is_paused && (self.last_ms.is_none_or(has_elapsed) || self.ahead_ms(now_ms).is_some())
+    }
+
+    /// Returns how far the last backup is in the future, in ms, if that is more than clock skew explains.
+    /// Before the first backup, this applies to the time at which the schedule was set.
+    pub fn ahead_ms(&self, now_ms: u64) -> Option<u64> {
+        let ahead_ms = self.last_ms.or(self.since_ms)?.saturating_sub(now_ms);
+        (ahead_ms > BACKUP_AHEAD_MS_MAX).then_some(ahead_ms)
     }
 
     /// Returns whether the schedule works.
     pub fn status(&self, now_ms: u64) -> BackupStatus {
         let ago = |then_ms: u64| format_age(now_ms.saturating_sub(then_ms));
-        let last = match self.last_ms {
-            Some(last_ms) => format!("the last backup was taken {} ago", ago(last_ms)),
-            None => "no backup has been taken yet".to_owned(),
+        let ahead = self.ahead_ms(now_ms).map(format_age);
+        let last = match (self.last_ms, &ahead) {
+            (Some(_), Some(ahead)) => format!("the last backup is dated {ahead} in the future"),
+            (Some(last_ms), None) => format!("the last backup was taken {} ago", ago(last_ms)),
+            (None, Some(ahead)) => {
+                format!("no backup has been taken yet, and the schedule is dated {ahead} in the future")
+            }
+            (None, None) => "no backup has been taken yet".to_owned(),
         };
         let waited_ms = self.last_ms.or(self.since_ms).map_or(0, |then_ms| now_ms.saturating_sub(then_ms));
         let (state, detail) = if let (Some(failed_ms), Some(error)) = (self.failed_ms, &self.error) {
             (BackupState::Failing, format!("{last}; an attempt failed {} ago: {error}", ago(failed_ms)))
+        } else if ahead.is_some() {
+            (BackupState::Misdated, format!("{last}; check the clocks of the nodes"))
         } else if waited_ms > self.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS) {
             (
                 BackupState::Overdue,
@@ -147,7 +166,7 @@ mod tests {
 
     #[test]
     fn backup_is_overdue_after_two_intervals() {
-        assert_eq!(hourly().status(0).state, BackupState::Pending);
+        assert_eq!(hourly().status(HOUR_MS).state, BackupState::Pending);
         assert_eq!(hourly().status(3 * HOUR_MS).state, BackupState::Pending);
         assert_eq!(hourly().status(3 * HOUR_MS + 1).state, BackupState::Overdue);
         let taken = BackupSchedule { last_ms: Some(5 * HOUR_MS), ..hourly() };
@@ -155,6 +174,21 @@ mod tests {
         let BackupStatus { state, detail } = taken.status(8 * HOUR_MS);
         assert_eq!(state, BackupState::Overdue);
         assert_eq!(detail, "the last backup was taken 3h ago; one was due 2h ago");
+    }
+
+    #[test]
+    fn time_in_the_future_is_reported_and_makes_a_backup_due() {
+        let taken = BackupSchedule { last_ms: Some(725 * HOUR_MS), ..hourly() };
+        let BackupStatus { state, detail } = taken.status(5 * HOUR_MS);
+        assert_eq!(state, BackupState::Misdated);
+        assert_eq!(detail, "the last backup is dated 30d in the future; check the clocks of the nodes");
+        assert!(taken.is_due(5 * HOUR_MS) && taken.is_due(725 * HOUR_MS - BACKUP_AHEAD_MS_MAX - 1));
+
+        let slightly_behind_ms = 725 * HOUR_MS - BACKUP_AHEAD_MS_MAX;
+        assert_eq!(taken.status(slightly_behind_ms).state, BackupState::Ok);
+        assert!(!taken.is_due(slightly_behind_ms));
+
+        assert_eq!(hourly().status(0).state, BackupState::Misdated, "the schedule was set during a jump");
     }
 
     #[test]

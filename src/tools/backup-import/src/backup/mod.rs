@@ -24,7 +24,7 @@ use quorate_cli_io::text_format::{Table, format_bytes, plural};
 use quorate_client::{ApiRequest, Client, ClientError, encode};
 use quorate_cluster::backup_repository::{
     BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
-    StoredBackup, save_observed,
+    StoredBackup, has_doubtful_time, save_observed,
 };
 use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_config::units;
@@ -214,9 +214,13 @@ async fn schedule_backups(
             "the location was not tested on nodes {nodes:?}; set the schedule again once they are up"
         ));
     }
+    let is_ahead = current.ahead_ms(wall_ms()).is_some();
     let BackupSchedule { location, every_ms, full_every_ms, keep_ms, last_ms, .. } = current;
     let [every, full, keep] = [every_ms, full_every_ms, keep_ms].map(units::format_duration);
     let last = last_ms.map_or("none yet".to_owned(), |last_ms| {
+        if is_ahead {
+            return "dated in the future".to_owned();
+        }
         format!("{} ago", units::format_duration(wall_ms().saturating_sub(last_ms) / 1000 * 1000))
     });
     let text = format!(
@@ -284,9 +288,31 @@ fn warn_about_damaged(damaged: &[DamagedBackup]) {
     }
 }
 
+/// Warns about the backups that a node took while its clock was wrong. `all` is sorted, oldest first.
+fn warn_about_doubtful_times(all: &[StoredBackup]) {
+    let now_ms = wall_ms();
+    let mut doubtful = Vec::new();
+    for (index, backup) in all.iter().enumerate() {
+        if has_doubtful_time(all, index, now_ms) {
+            doubtful.push(backup.name.as_str());
+        }
+    }
+
+    let (Some(first), Some(last)) = (doubtful.first(), doubtful.last()) else { return };
+    let names = match doubtful.len() {
+        1 => format!("{first} is"),
+        count => format!("{count} backups from {first} to {last} are"),
+    };
+    warn(&format!(
+        "{names} dated in the future or out of order, so a clock was wrong. Backups are listed and selected \
+         in the order in which they were really taken"
+    ));
+}
+
 async fn list(mut session: ApiSession, storage: &BackupStorage) -> Result<(), Failure> {
     let (backups, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
     warn_about_damaged(&damaged);
+    warn_about_doubtful_times(&backups);
     let row = |backup: &StoredBackup| {
         json!({ "name": backup.name, "bytes": backup.bytes, "taken_ms": backup.head.taken_ms,
                     "id": backup.head.id, "based_on": backup.head.based_on, "cluster_id": backup.head.cluster_id })
@@ -323,6 +349,7 @@ async fn open(
     let (all, damaged) = storage.list_with_damaged().await.map_err(storage_failure)?;
     selection.reject_damaged(&all, &damaged)?;
     warn_about_damaged(&damaged);
+    warn_about_doubtful_times(&all);
     let target_id = match target {
         Some(session) if selection.is_ambiguous(&all) => {
             let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::notice;
-use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup};
+use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup, has_doubtful_time};
 use quorate_config::units;
 use quorate_runtime::clock::wall_ms;
 use time::{Date, Month};
@@ -33,7 +33,8 @@ impl BackupSelection {
         all: &[StoredBackup],
         damaged: &[DamagedBackup],
     ) -> Result<(), Failure> {
-        let intact_ms = self.last_match(all).map_or(0, |backup| backup.head.taken_ms);
+        let intact = self.last_match(all).filter(|&index| !has_doubtful_time(all, index, wall_ms()));
+        let intact_ms = intact.map_or(0, |index| all[index].head.taken_ms);
         let could_be_selected = |file: &&DamagedBackup| match &self.name {
             Some(name) => *name == file.name,
             // A name has only whole seconds, so the backup may be from any millisecond of that second.
@@ -51,23 +52,47 @@ impl BackupSelection {
         Err(Failure::error("The backup cannot be used", detail))
     }
 
-    fn last_match<'a>(&self, all: &'a [StoredBackup]) -> Option<&'a StoredBackup> {
-        all.iter().rfind(|backup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms))
+    /// Returns the index of the last backup that `--at` allows.
+    fn last_match(&self, all: &[StoredBackup]) -> Option<usize> {
+        all.iter().rposition(|backup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms))
     }
 
-    /// Returns the name of the selected backup. `all` is sorted by time. If `target_id` is set, a backup that
-    /// is selected by time must come from that cluster.
+    /// Fails if `--at` selects the backup at `index`, but a wrong clock may have dated it or the next one of
+    /// its cluster. Either could then be on the other side of that time.
+    fn reject_doubtful_time(&self, all: &[StoredBackup], index: usize) -> Result<(), Failure> {
+        if self.at_ms.is_none() {
+            return Ok(());
+        }
+
+        let is_same_cluster = |other: &usize| all[*other].head.cluster_id == all[index].head.cluster_id;
+        let mut around = (index..all.len()).filter(is_same_cluster).take(2);
+        let Some(doubtful) = around.find(|&other| has_doubtful_time(all, other, wall_ms())) else {
+            return Ok(());
+        };
+        let detail = format!(
+            "{} is dated in the future or out of order, so it is unknown whether it was taken before --at. \
+             Name a backup from `quorate backup list LOCATION`, which shows the real order",
+            all[doubtful].name
+        );
+        Err(Failure::new(Exit::Conflict, "The backup cannot be selected by time", detail))
+    }
+
+    /// Returns the name of the selected backup. `all` is sorted, oldest first. If `target_id` is set, a
+    /// backup that is selected by time must come from that cluster.
     pub(crate) fn select(self, all: &[StoredBackup], target_id: Option<&str>) -> Result<String, Failure> {
         if let Some(name) = self.name {
             return Ok(name);
         }
-        let Some(backup) = self.last_match(all) else {
+        let Some(index) = self.last_match(all) else {
             let detail = all.first().map_or_else(
                 || "the backup location contains no backups".to_owned(),
                 |oldest| format!("all backups are newer than --at; the oldest is {}", oldest.name),
             );
             return Err(Failure::new(Exit::NotFound, "There is no backup", detail));
         };
+        self.reject_doubtful_time(all, index)?;
+
+        let backup = &all[index];
         if let Some(target_id) = target_id
             && backup.head.cluster_id != target_id
         {
@@ -157,6 +182,26 @@ mod tests {
         {
             let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
             assert_eq!(selected.as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn at_is_refused_only_next_to_a_backup_with_a_doubtful_time() {
+        let future_ms = wall_ms() + 3_600_000;
+        let ahead = [10_000, 20_000, future_ms, 40_000, 50_000];
+        let behind = [10_000, 20_000, 30_000, 40_000, 35_000];
+        for (times, at_ms, expected) in [
+            (ahead, None, Some("50000")),
+            (ahead, Some(15_000), Some("10000")),
+            (ahead, Some(35_000), None),
+            (ahead, Some(45_000), Some("40000")),
+            (behind, None, Some("35000")),
+            (behind, Some(25_000), Some("20000")),
+            (behind, Some(45_000), None),
+        ] {
+            let all = times.map(|taken_ms| backup("", taken_ms));
+            let selected = BackupSelection { name: None, at_ms }.select(&all, None).ok();
+            assert_eq!(selected.as_deref(), expected, "{times:?} at {at_ms:?}");
         }
     }
 

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use quorate_api::health::{GroupHealth, HealthState, named};
-use quorate_api::types::{ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode};
+use quorate_api::types::{
+    BackupState, ClusterView, GroupSummary, GroupView, NodeState, NodeView, PlacementMode,
+};
 use quorate_cli_io::text_format::format_bytes;
 use quorate_config::resource_plan::VOLUME_BYTES_MIN;
 use quorate_primitives::NodeId;
@@ -515,6 +517,11 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
 fn backups(cluster: &ClusterView) -> Finding {
     match &cluster.backups {
         None => Finding::passed("backups", "no backups are scheduled"),
+        Some(status) if status.state == BackupState::Misdated => Finding::problem(
+            "backups",
+            status.detail.as_str(),
+            "synchronize the clocks with NTP; the leader of group 0 then takes a new backup",
+        ),
         Some(status) if status.state.is_problem() => Finding::problem(
             "backups",
             format!("scheduled backups are {}: {}", status.state.name(), status.detail),

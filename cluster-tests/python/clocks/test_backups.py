@@ -1,0 +1,98 @@
+"""A wrong wall clock neither stops scheduled backups, nor deletes them, nor misleads a restore."""
+
+import json
+
+import pytest
+
+from support.clocks import WallClock
+from support.cluster import Cluster
+from support.processes import wait_until
+from support.resp import call
+
+MONTH_S = 30 * 86_400
+
+
+class Source:
+    """A node with a schedule, and one key whose value shows which backup was restored."""
+
+    def __init__(self, testbed, size=1):
+        self.cluster = Cluster(testbed, size=size, groups=1)
+        self.node = self.cluster.node(1)
+        self.clock = WallClock(self.node)
+        self.location = testbed.directory / "backups"
+        self.location.mkdir()
+        self.cluster.start().node(1).make_leader(0)
+
+    def schedule(self, every, full_every="1ms"):
+        self.node.cli("backup", "schedule", self.location, "--every", every, "--full-every", full_every, "--keep", "7d")
+
+    def names(self):
+        return {path.name for path in self.location.glob("*.quorate")}
+
+    def next_backup(self, known):
+        """Waits for a backup that is not among `known`, and until the schedule has deleted the expired ones."""
+        name = min(wait_until("another backup is taken", lambda: self.names() - known, 30))
+        taken_ms = next(backup["taken_ms"] for backup in self.listed() if backup["name"] == name)
+        wait_until(
+            "the schedule records it",
+            lambda: abs(self.node.api("GET", "/v1/backup/schedule").get("last_ms", 0) - taken_ms) < 5000,
+        )
+        return name
+
+    def listed(self):
+        return json.loads(self.node.cli("--output", "json", "backup", "list", self.location).stdout)
+
+    def restored_value(self):
+        self.node.cli("backup", "restore", self.location, "--replace")
+        return call(self.node.resp, "GET", "key")
+
+
+@pytest.mark.parametrize("offset_s", [MONTH_S, -MONTH_S])
+@pytest.mark.parametrize("full_every", ["1ms", "1d"])
+def test_backups_continue_after_a_jump(testbed, offset_s, full_every):
+    source = Source(testbed)
+    call(source.node.resp, "SET", "key", "before")
+    source.schedule(every="1h", full_every=full_every)
+    taken = [source.next_backup(set())]
+
+    call(source.node.resp, "SET", "key", "during")
+    source.clock.step(offset_s)
+    taken.append(source.next_backup(set(taken)))
+    assert source.names() == set(taken)
+    assert source.restored_value() == "during"
+
+    call(source.node.resp, "SET", "key", "after")
+    source.clock.step(0)
+    taken.append(source.next_backup(set(taken)))
+    assert [backup["name"] for backup in source.listed()] == taken
+    assert ["-full-" in name for name in taken] == [True] + [full_every == "1ms"] * 2
+    assert source.restored_value() == "after"
+    assert "dated in the future or out of order" in source.node.cli("backup", "list", source.location).stderr
+
+
+def test_start_with_a_clock_that_is_ahead_deletes_no_backup(testbed):
+    source = Source(testbed)
+    source.schedule(every="1h")
+    first = source.next_backup(set())
+
+    source.node.stop()
+    source.clock.step(MONTH_S)
+    source.node.restart()
+    second = source.next_backup({first})
+    source.clock.step(0)
+    third = source.next_backup({first, second})
+    assert [backup["name"] for backup in source.listed()] == [first, second, third]
+
+
+def test_schedule_that_was_set_during_a_jump_is_reported_and_continues(testbed):
+    source = Source(testbed, size=3)
+    source.clock.step(MONTH_S)
+    source.schedule(every="1h")
+    first = source.next_backup(set())
+
+    other = source.cluster.node(2)
+    wait_until("doctor reports the time", lambda: "d in the future" in other.cli("doctor", status=None).stdout)
+
+    source.clock.step(0)
+    source.next_backup({first})
+    other.wait_until("reports no problem", lambda: other.api("GET", "/v1/cluster")["backups"]["state"] == "ok")

@@ -1,0 +1,196 @@
+//! The order and the ages of the backups in a location, which must not depend on one reading of a wall clock.
+//!
+//! The name and `taken_ms` of a backup come from the wall clock of one node. They only order the backups of
+//! different clusters. Within a cluster, the versions of the slots give the order, and the cluster time gives
+//! the ages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_node::limits::{BACKUP_AHEAD_MS_MAX, BACKUP_OVERDUE_INTERVALS, CLOCK_SKEW_MS_MAX};
+use quorate_node::metadata::backup_schedule::BackupSchedule;
+
+use super::{BackupHead, StoredBackup};
+
+impl BackupHead {
+    /// Returns a value that grows from each backup of a cluster to the next. The version of a slot never
+    /// decreases, so neither does their sum. The times only order backups between which no key has changed.
+    fn position(&self) -> (u128, u64, u64) {
+        let mut versions = 0;
+        for slots in &self.versions {
+            let count = u128::from(slots.last.saturating_sub(slots.first)) + 1;
+            versions += count * u128::from(slots.version);
+        }
+        (versions, self.cluster_time_ms, self.taken_ms)
+    }
+
+    /// Returns the id of the full backup that a restore of this one needs, which may be its own.
+    fn full_id(&self) -> &str {
+        self.based_on.as_deref().unwrap_or(&self.id)
+    }
+}
+
+/// Sorts backups, oldest first.
+pub(super) fn sort(backups: &mut [StoredBackup]) {
+    backups.sort_by_key(|backup| backup.head.taken_ms);
+
+    // Each cluster keeps its indexes in the list, and its backups are reordered among them.
+    let mut indexes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for (index, backup) in backups.iter().enumerate() {
+        indexes.entry(backup.head.cluster_id.clone()).or_default().push(index);
+    }
+    for indexes in indexes.into_values() {
+        let mut own: Vec<StoredBackup> = indexes.iter().map(|&index| backups[index].clone()).collect();
+        own.sort_by_cached_key(|backup| backup.head.position());
+        for (index, backup) in indexes.into_iter().zip(own) {
+            backups[index] = backup;
+        }
+    }
+}
+
+/// Returns whether `taken_ms` of the backup at `index` may come from a wrong clock. That is so if it is in
+/// the future at the Unix time `now_ms`, or contradicts the order of its cluster's backups. `backups` is
+/// sorted, oldest first.
+pub fn has_doubtful_time(backups: &[StoredBackup], index: usize, now_ms: u64) -> bool {
+    let is_future = |head: &BackupHead| head.taken_ms.saturating_sub(now_ms) > BACKUP_AHEAD_MS_MAX;
+    let head = &backups[index].head;
+
+    // A time in the future is known to be the wrong one of a pair, so it casts no doubt on the other.
+    let contradicts = |earlier: &BackupHead, later: &BackupHead| {
+        earlier.cluster_id == later.cluster_id
+            && !is_future(earlier)
+            && earlier.taken_ms.saturating_sub(later.taken_ms) > CLOCK_SKEW_MS_MAX
+    };
+    is_future(head)
+        || backups[..index].iter().any(|earlier| contradicts(&earlier.head, head))
+        || backups[index + 1..].iter().any(|later| contradicts(head, &later.head))
+}
+
+/// Returns the backups of a cluster that are past the schedule's retention period. `backups` is sorted,
+/// oldest first, and ages count from the cluster's last one.
+///
+/// A full backup expires with its incremental backups, once all of them are too old. The last full backup
+/// never expires.
+pub fn expired<'a>(
+    backups: &'a [StoredBackup],
+    cluster_id: &str,
+    schedule: &BackupSchedule,
+) -> Vec<&'a StoredBackup> {
+    let own = || backups.iter().filter(|backup| backup.head.cluster_id == cluster_id);
+    let last_full = own().rfind(|backup| backup.head.based_on.is_none());
+    let mut needed: BTreeSet<&str> = last_full.map(|backup| backup.head.full_id()).into_iter().collect();
+
+    let mut age_ms = 0;
+    let mut next_ms = None;
+    for StoredBackup { head, .. } in own().rev() {
+        // The cluster time jumps if the cluster starts with a wrong clock, which looks like a long outage.
+        // Neither may delete the history, so a long pause between two backups counts as one interval.
+        let pause_ms = next_ms.map_or(0, |next_ms: u64| next_ms.saturating_sub(head.cluster_time_ms));
+        let is_regular = pause_ms <= schedule.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS);
+        age_ms += if is_regular { pause_ms } else { schedule.every_ms };
+        if age_ms >= schedule.keep_ms {
+            break;
+        }
+
+        needed.insert(head.full_id());
+        next_ms = Some(head.cluster_time_ms);
+    }
+
+    own().filter(|backup| !needed.contains(backup.head.full_id())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::SavedSlots;
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// Returns a full backup with these times in hours. Its name is its id.
+    fn backup(id: &str, version: u64, cluster_hour: u64, wall_hour: u64) -> StoredBackup {
+        let head = BackupHead {
+            id: id.into(),
+            cluster_id: "c1".into(),
+            taken_ms: wall_hour * HOUR_MS,
+            cluster_time_ms: cluster_hour * HOUR_MS,
+            based_on: None,
+            stored_keys: 0,
+            namespaces: BTreeMap::new(),
+            libraries: Vec::new(),
+            versions: vec![SavedSlots { first: 0, last: 9, version }],
+        };
+        StoredBackup { name: id.into(), bytes: 1, head }
+    }
+
+    fn incremental(id: &str, full: &str, hour: u64) -> StoredBackup {
+        let mut backup = backup(id, 1, hour, hour);
+        backup.head.based_on = Some(full.into());
+        backup
+    }
+
+    fn of_another_cluster(id: &str, hour: u64) -> StoredBackup {
+        let mut backup = backup(id, 0, hour, hour);
+        backup.head.cluster_id = "c2".into();
+        backup
+    }
+
+    /// Returns the names that an hourly schedule deletes.
+    fn deleted(backups: &[StoredBackup], keep_hours: u64) -> Vec<&str> {
+        let schedule =
+            BackupSchedule { every_ms: HOUR_MS, keep_ms: keep_hours * HOUR_MS, ..BackupSchedule::default() };
+        expired(backups, "c1", &schedule).into_iter().map(|backup| backup.name.as_str()).collect()
+    }
+
+    #[test]
+    fn full_backups_expire_with_their_incrementals() {
+        let all = [
+            backup("a", 1, 1, 1),
+            of_another_cluster("other", 1),
+            incremental("a1", "a", 2),
+            backup("b", 1, 3, 3),
+            incremental("b1", "b", 4),
+            backup("c", 1, 5, 5),
+            incremental("c1", "c", 6),
+        ];
+        assert_eq!(deleted(&all, 5), [""; 0], "an incremental backup of a is recent");
+        assert_eq!(deleted(&all, 4), ["a", "a1"]);
+        assert_eq!(deleted(&all, 1), ["a", "a1", "b", "b1"], "the last full backup is kept");
+    }
+
+    #[test]
+    fn jump_of_a_clock_deletes_no_more_than_one_interval_does() {
+        for (cluster_hour, wall_hour) in [(4, 4), (4, 724), (724, 724), (4, 0)] {
+            let all = [
+                backup("a", 1, 1, 1),
+                backup("b", 2, 2, 2),
+                backup("c", 3, 3, 3),
+                backup("d", 4, cluster_hour, wall_hour),
+            ];
+            assert_eq!(deleted(&all, 3), ["a"], "cluster time {cluster_hour}, wall clock {wall_hour}");
+        }
+    }
+
+    #[test]
+    fn backups_of_a_cluster_are_sorted_by_versions_and_then_by_cluster_time() {
+        let mut all = [
+            backup("same versions", 3, 11, 5),
+            backup("ahead", 2, 12, 700),
+            backup("cluster time resumed earlier", 3, 10, 13),
+            backup("first", 1, 11, 11),
+            of_another_cluster("other", 1),
+        ];
+        sort(&mut all);
+        let names = all.map(|backup| backup.name);
+        assert_eq!(names, ["other", "first", "ahead", "cluster time resumed earlier", "same versions"]);
+    }
+
+    #[test]
+    fn time_is_doubtful_in_the_future_or_out_of_order() {
+        let doubtful = |hours: [u64; 4]| {
+            let all = hours.map(|hour| backup("", 1, 1, hour));
+            [0, 1, 2, 3].map(|index| has_doubtful_time(&all, index, 100 * HOUR_MS))
+        };
+        assert_eq!(doubtful([10, 11, 12, 13]), [false; 4]);
+        assert_eq!(doubtful([10, 731, 12, 13]), [false, true, false, false]);
+        assert_eq!(doubtful([10, 20, 12, 21]), [false, true, true, false]);
+    }
+}
