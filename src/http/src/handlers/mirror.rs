@@ -61,6 +61,9 @@ struct MirrorView {
     cluster_id: String,
     /// The namespace in which mirrors store their cursors.
     cursors: &'static str,
+    /// The group time of each data group that has responded, in ms. It ranks the group's writes, and should
+    /// be close to the Unix time.
+    group_times_ms: Vec<u64>,
 }
 
 /// The result of merging key states.
@@ -103,7 +106,8 @@ pub(super) fn routes() -> Vec<Route> {
 async fn show(State(app): State<AppState>, _: NamespaceRead) -> ApiResult {
     let not_ready = || Error::of_read(ErrorKind::NotReady, "this node has not joined a cluster yet");
     let cluster_id = app.node.storage().cluster_id().ok_or_else(not_ready)?;
-    json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS })
+    let group_times_ms = app.node.mirror().group_times().await;
+    json(&MirrorView { cluster_id, cursors: MIRROR_CURSORS, group_times_ms })
 }
 
 /// `POST …/states`: returns the states of the given keys. With `gone`, returns only those of keys that do not

@@ -19,9 +19,11 @@
 pub(crate) mod transfer;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::namespace::MIRROR_STAMPS;
 use quorate_config::read_consistency::Consistency;
+use quorate_primitives::GroupId;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_primitives::key::{Key, LOCK_PREFIX, NamespaceId};
@@ -32,7 +34,8 @@ use tokio::time::Instant;
 
 use crate::errors::{invalid_value, partly_applied};
 use crate::limits::{
-    MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL, MIRROR_TRIES_MAX,
+    GROUP_TIME_READ_TIMEOUT, MIRROR_CLUSTER_ID_BYTES_MAX, MIRROR_STATES_BYTES_MAX, MIRROR_TOMBSTONE_TTL,
+    MIRROR_TRIES_MAX,
 };
 use crate::{Node, Read, ReadOk};
 
@@ -219,6 +222,23 @@ pub struct Mirror<'a> {
 }
 
 impl Mirror<'_> {
+    /// Returns the time of each data group, in ms, by which its writes are ranked. A group that does not
+    /// respond in time is left out.
+    pub async fn group_times(&self) -> Vec<u64> {
+        let requests = self.node.requests();
+        let Some(metadata) = requests.router.metadata() else { return Vec::new() };
+
+        let deadline = Instant::now() + GROUP_TIME_READ_TIMEOUT;
+        let time_of = |group: GroupId| async move {
+            let local_ms = self.node.storage().replicas.get(group).and_then(|own| own.synchronized_ms());
+            match local_ms {
+                Some(time_ms) => Some(time_ms),
+                None => requests.coordinator.read_time(group, deadline).await.ok(),
+            }
+        };
+        join_all(metadata.groups.keys().copied().map(time_of)).await.into_iter().flatten().collect()
+    }
+
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
     /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
     /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left

@@ -289,7 +289,8 @@ impl Coordinator {
             + self.router.with_round_trips(self.router.request_timeout() / TXN_PROBE_TIMEOUT_DIVISOR)
     }
 
-    async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {
+    /// Reads the time of a group from its leader, in ms.
+    pub(crate) async fn read_time(&self, group: GroupId, deadline: Instant) -> Result<u64> {
         let read = GroupRead::new(group, Consistency::Linearizable, GroupQuery::<Key>::Keys(Vec::new()));
         // Boxing keeps the state of a read out of the future of every transaction.
         let response = Box::pin(self.reader.read_group(read, deadline)).await.map_err(not_applied)?;

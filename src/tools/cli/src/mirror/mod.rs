@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use self::redis::RedisMirror;
 use crate::redis_commands::shown_key;
 
+mod group_time;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod redis;
@@ -118,7 +119,9 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     let endpoints =
         endpoints.map_err(|error| Failure::usage("Invalid --to", error.to_string()).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(namespace);
-    let mirror = Mirror::new(from, to, &args.prefix).await.map_err(read_failed)?;
+    let mirror = Mirror::new(from.clone(), to.clone(), &args.prefix).await.map_err(read_failed)?;
+    tokio::spawn(group_time::watch("source", from));
+    tokio::spawn(group_time::watch("destination", to));
     running.lock().push(mirror.stats().clone());
     let mirroring = async {
         notice("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
