@@ -447,8 +447,11 @@ pub struct NodeView {
     /// The node's wall clock when it responded, as Unix time in ms. Only used to show clock skew between
     /// nodes.
     pub clock_ms: Option<u64>,
-    /// The earliest expiry of the node's TLS certificates, as Unix time in ms; `None` if it has none.
+    /// The earliest expiry in the chains of the node's TLS certificates, as Unix time in ms; `None` if it has
+    /// none.
     pub certificate_expires_ms: Option<u64>,
+    /// Why the node has refused changed TLS files, or why peers would refuse its certificate.
+    pub certificate_problems: Vec<String>,
     /// If two processes have run as this node at once, their peer addresses. The cluster then refuses both,
     /// and the node must be replaced. Otherwise empty.
     pub duplicate_addresses: Vec<String>,

@@ -86,6 +86,7 @@ impl Status {
             disk_full: disk.full,
             clock_ms: Some(clock::wall_ms()),
             certificate_expires_ms: self.security.expires_ms(),
+            certificate_problems: self.security.problems(),
             duplicate_addresses: Vec::new(),
             seen: None,
         }

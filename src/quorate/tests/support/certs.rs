@@ -29,9 +29,14 @@ pub(crate) struct Certs {
 impl Certs {
     /// Creates a CA, a `node` certificate for localhost, and a `client` certificate.
     pub(crate) fn new() -> Self {
+        Self::with_ca_valid(today())
+    }
+
+    /// Like [`Self::new`], with another validity period of the CA.
+    pub(crate) fn with_ca_valid(validity: Validity) -> Self {
         let dir = quorate_test_dir::tempdir().unwrap();
         // Use a unique name, or two CAs would differ only in their signatures.
-        let ca = CertificateAuthority::new(&dir.path().display().to_string(), today()).unwrap();
+        let ca = CertificateAuthority::new(&dir.path().display().to_string(), validity).unwrap();
         let certs = Self { dir, ca };
         std::fs::write(certs.file("ca.pem"), certs.ca.certificate()).unwrap();
         certs.issue("node", CertificatePurpose::Node, today());

@@ -1,5 +1,6 @@
 //! TLS for clients and peers: handshakes, rejections and certificate reloads.
 
+mod ca_files;
 mod clients;
 mod peers;
 mod rejected_connections;

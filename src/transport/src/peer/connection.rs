@@ -45,6 +45,10 @@ pub(super) enum CloseReason {
     Stuck,
     #[error("replaced by a connection over another route")]
     Rerouted,
+    #[error("replaced by a connection with a new certificate")]
+    Renewed,
+    #[error("the CA of the peer's certificate was removed from the CA file")]
+    Distrusted,
 }
 
 /// The behaviour of one end of a connection.
@@ -75,9 +79,13 @@ pub(super) async fn drive(
             let (mut input, mut output) = stream.split();
             drive_both(&mut input, &mut output, reader, end, context).await
         }
-        PeerStream::Tls(stream) => {
+        PeerStream::Tls(stream, session) => {
             let (mut input, mut output) = tokio::io::split(stream);
-            drive_both(&mut input, &mut output, reader, end, context).await
+            tokio::select! {
+                biased;
+                () = poll_only_when_woken(session.distrusted()) => CloseReason::Distrusted,
+                ended = drive_both(&mut input, &mut output, reader, end, context) => ended,
+            }
         }
         #[cfg(feature = "simulation")]
         PeerStream::Simulated(stream) => {

@@ -18,6 +18,7 @@ use super::liveness::EventLoop;
 use super::network_backend::Net;
 use super::options::{BACKOFF_MAX, BACKOFF_MIN, DIAL_ROUND_TRIPS, Tuning};
 use super::quarantine::Quarantine;
+use super::renewal::Renewals;
 use super::stats::Counters;
 use super::status::StatusExchange;
 use crate::limits::ROUND_TRIP_ADAPTED_MS_MAX;
@@ -34,6 +35,7 @@ pub(super) struct TransportContext {
     pub(super) event_loop: EventLoop,
     pub(super) status: StatusExchange,
     pub(super) quarantine: Quarantine,
+    pub(super) renewals: Renewals,
     /// The runtime of the liveness lane, once liveness has started.
     pub(super) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes, or its control lane goes down.
@@ -57,6 +59,7 @@ impl TransportContext {
             event_loop: EventLoop::default(),
             status: StatusExchange::new(node, random::bits64(), heartbeat),
             quarantine: Quarantine::default(),
+            renewals: Renewals::default(),
             liveness_runtime: OnceLock::new(),
             health: watch::Sender::new(0),
             cluster: OnceLock::new(),

@@ -98,6 +98,7 @@ pub(super) async fn dial(
     {
         Ok(Ok(dialled)) => {
             context.counters.connects.add(1);
+            context.renewals.record_certificate(hop.relay.unwrap_or(hello.expected), &dialled.stream);
             Ok(dialled)
         }
         Ok(Err(DialError::Ended(ended))) => {
@@ -203,7 +204,13 @@ async fn send_call(
     let mut dialled = dialled.map_err(|failure| failure.error)?;
 
     *sent = true;
-    exchange(&mut dialled, addr, PeerFrame { kind: FrameKind::Call, service, call: 1, body }).await
+    let distrusted = dialled.stream.distrusted();
+    let call = PeerFrame { kind: FrameKind::Call, service, call: 1, body };
+    tokio::select! {
+        biased;
+        () = distrusted => Err(CallError::Lost(format!("{addr}: {}", CloseReason::Distrusted))),
+        result = exchange(&mut dialled, addr, call) => result,
+    }
 }
 
 /// Sends one call on a connection that no link uses, and waits for its response.
@@ -223,6 +230,7 @@ pub(super) async fn exchange(dialled: &mut Dialled, addr: &str, call: PeerFrame)
             | FrameKind::Pong
             | FrameKind::Status
             | FrameKind::Challenge
+            | FrameKind::Reopen
             | FrameKind::DuplicatedNodes => {}
             FrameKind::Response | FrameKind::Dropped => return result_of(frame),
             other => return Err(lost(CloseReason::Unexpected(other))),

@@ -52,10 +52,12 @@ pub(super) enum FrameKind {
     DuplicatedNodes,
     /// A call that tests the connection. The transport itself responds, with the same body.
     Echo,
+    /// Requests a new connection in place of this one, because a certificate has changed.
+    Reopen,
 }
 
 impl FrameKind {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Hello,
         Self::Welcome,
         Self::Refuse,
@@ -76,6 +78,7 @@ impl FrameKind {
         Self::ChallengeResponse,
         Self::DuplicatedNodes,
         Self::Echo,
+        Self::Reopen,
     ];
 
     pub(super) fn from_wire(byte: u8) -> Option<Self> {

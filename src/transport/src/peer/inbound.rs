@@ -11,13 +11,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_primitives::NodeId;
+use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{CloseReason, ConnectionEnd, FrameReader, drive};
-use super::dial::{Dialled, dial};
+use super::dial::{Dialled, FirstHop, dial};
 use super::frame::{FrameKind, PeerFrame};
 use super::handshake::{HandshakeError, Hello, Welcome, same_cluster};
 use super::link::Source;
@@ -27,7 +28,7 @@ use super::options::{
 };
 use super::responder::{Outbox, Responder};
 use super::shared_state::AcceptedPeer;
-use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, quarantine, relay};
+use super::{CallOrigin, Handler, Lane, TransportShared, duplicate, quarantine, relay, renewal};
 use crate::admission::{ConnectionAdmission, Ticket};
 use crate::tls::AcceptError;
 
@@ -69,19 +70,42 @@ async fn connect_in_reverse(
     while let Ok(mut sources) = shared.peers.link(node, lane).map(|link| link.watch_source()) {
         let source = sources.borrow_and_update().clone();
         let connection = async {
-            let hello = Hello::new(lane, shared.context.node, node);
-            if let Source::Dial(hop) = &source
-                && let Ok(dialled) = dial(&shared.context, hop, FrameKind::ReverseHello, hello).await
-            {
-                let caller = Hello { node, cluster: dialled.peer_cluster, ..hello };
-                let inbound = InboundConnection::new(Arc::clone(&shared), caller, Arc::clone(&handler));
-                run(dialled.stream, dialled.reader, inbound).await;
+            if let Source::Dial(hop) = &source {
+                serve_over(&shared, &handler, hop, Hello::new(lane, shared.context.node, node)).await;
             }
             sleep(shared.context.probe_backoff()).await;
         };
         tokio::select! {
             () = connection => {}
             _ = sources.changed() => {}
+        }
+    }
+}
+
+/// Opens a connection in reverse, and a further one whenever the peer requests a renewal. Returns when the
+/// newest one has ended.
+async fn serve_over(shared: &Arc<TransportShared>, handler: &Arc<dyn Handler>, hop: &FirstHop, hello: Hello) {
+    let reopen = Arc::new(Notify::new());
+    let mut connections = JoinSet::new();
+    let mut newest = None;
+    loop {
+        if let Ok(dialled) = dial(&shared.context, hop, FrameKind::ReverseHello, hello).await {
+            let caller = Hello { node: hello.expected, cluster: dialled.peer_cluster, ..hello };
+            let mut inbound = InboundConnection::new(Arc::clone(shared), caller, Arc::clone(handler));
+            inbound.reversed = Some(Reversed { relay: hop.relay, reopen: Arc::clone(&reopen) });
+            newest = Some(connections.spawn(run(dialled.stream, dialled.reader, inbound)).id());
+        }
+
+        // The peer closes the previous connection once its calls have ended.
+        loop {
+            tokio::select! {
+                biased;
+                ended = connections.join_next_with_id() => match ended {
+                    Some(Ok((task, ()))) if Some(task) != newest => {}
+                    _ => return,
+                },
+                () = reopen.notified() => break,
+            }
         }
     }
 }
@@ -173,7 +197,16 @@ async fn serve(
 }
 
 async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundConnection) {
-    let ended = drive(&mut stream, &mut reader, &inbound, &inbound.shared.context).await;
+    let context = &inbound.shared.context;
+    let relay = inbound.reversed.as_ref().and_then(|reversed| reversed.relay);
+    let request = || inbound.outbox.send_first(PeerFrame::control(FrameKind::Reopen, Bytes::new()));
+    let renewal = renewal::schedule(context, stream.session(), inbound.node, relay, request);
+    let ended = tokio::select! {
+        biased;
+        ended = drive(&mut stream, &mut reader, &inbound, context) => ended,
+        never = poll_only_when_woken(renewal) => match never {},
+    };
+
     // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes
     // unnoticed.
     let is_eof =
@@ -301,6 +334,14 @@ struct InboundConnection {
     connection: u64,
     /// The cluster id that the peer announced last.
     cluster: Mutex<u128>,
+    reversed: Option<Reversed>,
+}
+
+/// The details of a connection that this node has opened in reverse.
+struct Reversed {
+    relay: Option<NodeId>,
+    /// Makes this node open the next connection.
+    reopen: Arc<Notify>,
 }
 
 impl InboundConnection {
@@ -312,7 +353,7 @@ impl InboundConnection {
         shared.inbound.lock().insert(connection, accepted);
         quarantine::check_new_connection(&shared, node);
 
-        Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(cluster) }
+        Self { shared, handler, outbox, node, lane, connection, cluster: Mutex::new(cluster), reversed: None }
     }
 
     fn receive_status(&self, body: Bytes) -> Result<(), CloseReason> {
@@ -378,6 +419,10 @@ impl ConnectionEnd for InboundConnection {
             FrameKind::Call if self.lane != Lane::Liveness => {}
             FrameKind::Echo => {
                 Responder::peer(Arc::clone(&self.outbox), frame.call).send(frame.body);
+                return Ok(());
+            }
+            FrameKind::Reopen if let Some(reversed) = &self.reversed => {
+                reversed.reopen.notify_one();
                 return Ok(());
             }
             FrameKind::Status => return self.receive_status(frame.body),

@@ -10,7 +10,10 @@
 //! reported only if it was not.
 //!
 //! When the route to the peer changes, the link keeps its connection until one over the new route is
-//! established.
+//! established. After a change of certificates it does the same, and also completes the calls on the old
+//! connection.
+
+mod outbound;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +26,8 @@ use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use super::connection::{CloseReason, drive};
+use self::outbound::OutboundConnection;
+use super::connection::CloseReason;
 use super::context::{TransportContext, stopped};
 use super::dial::{Dialled, FirstHop, NoConnection, dial};
 use super::echo::{EchoState, EchoTimer, Observation};
@@ -95,6 +99,7 @@ impl Link {
             queue: SendQueue::new(PEER_QUEUE_MESSAGES_MAX, PEER_QUEUE_BYTES_MAX),
             pending: Pending::default(),
             last_call: 0,
+            last_retired_call: 0,
             last_used: Instant::now(),
             announced: 0,
             offer: None,
@@ -313,7 +318,7 @@ impl Link {
     }
 
     /// Connects, uses the connection and connects again, until this peer was not called for a long time.
-    async fn keep_connected(&self) {
+    async fn keep_connected(self: &Arc<Self>) {
         let backoff_max =
             if self.lane == Lane::Liveness { self.context.probe_backoff() } else { BACKOFF_MAX };
         let mut sources = self.source.subscribe();
@@ -384,17 +389,31 @@ impl Link {
     }
 
     /// Uses one connection until it ends. Returns its replacement, if that is why it ended.
-    async fn serve(&self, mut dialled: Dialled, source: &Source) -> Option<(Dialled, Source)> {
+    async fn serve(self: &Arc<Self>, dialled: Dialled, source: &Source) -> Option<(Dialled, Source)> {
         if !self.connected(dialled.announced) {
             return None;
         }
         tracing::info!(node = self.node, %source, lane = ?self.lane, "connected to peer");
+
+        let session = dialled.stream.session();
+        let connection = OutboundConnection::new(Arc::clone(self));
+        let mut running = Arc::clone(&connection).run(dialled);
         let (ended, replacement) = tokio::select! {
             biased;
-            ended = drive(&mut dialled.stream, &mut dialled.reader, self, &self.context) => (ended, None),
+            ended = &mut running => (ended, None),
             replacement = poll_only_when_woken(self.replacement(source)) => (CloseReason::Rerouted, Some(replacement)),
+            renewed = poll_only_when_woken(connection.renewal(session, source)) => {
+                (CloseReason::Renewed, Some((renewed, source.clone())))
+            }
             () = poll_only_when_woken(self.stuck.notified()) => (CloseReason::Stuck, None),
         };
+
+        if connection.is_renewing() && replacement.as_ref().is_some_and(|(_, new)| new == source) {
+            connection.retire(running).await;
+            return replacement;
+        }
+
+        drop(running);
         tracing::warn!(node = self.node, %source, lane = ?self.lane, %ended, "lost connection to peer");
         if self.lane == Lane::Liveness {
             self.context.status.routes().record_disconnect(self.node);
@@ -465,20 +484,14 @@ impl Link {
     }
 }
 
-impl super::connection::ConnectionEnd for Link {
-    fn wake(&self) -> &Notify {
-        &self.wake
-    }
-
+/// The link's part of [`ConnectionEnd`](super::connection::ConnectionEnd), which its connections call.
+impl Link {
     fn take(&self, batch: &mut Vec<PeerFrame>) -> Result<(), CloseReason> {
         let LinkState { queue, pending, must_redial, .. } = &mut *self.state.lock();
         if *must_redial {
             return Err(CloseReason::ClosedHere);
         }
-        queue.take(batch, |frame| frame.kind != FrameKind::Call || pending.mark_sent(frame.call));
-        if let Some(fragment) = batch.last().filter(|frame| frame.kind == FrameKind::Fragment) {
-            pending.record_fragment(fragment.call);
-        }
+        take_frames(queue, pending, batch);
         Ok(())
     }
 
@@ -532,6 +545,14 @@ impl super::connection::ConnectionEnd for Link {
     }
 }
 
+/// Moves the next frames of `queue` to `batch`, and marks their calls as sent.
+fn take_frames(queue: &mut SendQueue, pending: &mut Pending, batch: &mut Vec<PeerFrame>) {
+    queue.take(batch, |frame| frame.kind != FrameKind::Call || pending.mark_sent(frame.call));
+    if let Some(fragment) = batch.last().filter(|frame| frame.kind == FrameKind::Fragment) {
+        pending.record_fragment(fragment.call);
+    }
+}
+
 /// The phase of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum LinkPhase {
@@ -551,6 +572,8 @@ struct LinkState {
     queue: SendQueue,
     pending: Pending,
     last_call: u64,
+    /// The calls up to this number belong to connections that have been renewed.
+    last_retired_call: u64,
     last_used: Instant,
     /// The cluster id that this node announced to the peer on the present connection.
     announced: u128,

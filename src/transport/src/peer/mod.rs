@@ -18,6 +18,8 @@
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
 //! - A node that is found to run in two processes at once is refused for good.
+//! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
+//!   that use the old one, without losing or reordering a call.
 
 mod burst;
 mod connection;
@@ -41,6 +43,7 @@ mod peers;
 mod pending_calls;
 mod quarantine;
 mod relay;
+mod renewal;
 mod responder;
 mod routes;
 mod send_queue;

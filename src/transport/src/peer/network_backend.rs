@@ -1,6 +1,7 @@
 //! The networks on which the transport can run: TCP, TLS over TCP, or a simulated network (feature
 //! `simulation`).
 
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
@@ -14,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "simulation")]
 use super::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
-use crate::tls::{AcceptError, ByteStream, Identity, Port, TlsStream};
+use crate::tls::{AcceptError, ByteStream, Identity, Port, Session, TlsStream};
 
 /// The network on which the peer transport runs: TCP, TLS or simulated.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +46,8 @@ impl Net {
                 let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
                 let tcp = TcpStream::connect(addr).await?;
                 tcp.set_nodelay(true)?;
-                Ok(PeerStream::Tls(identity.dial(tcp, host).await?))
+                let (stream, session) = Session::open(identity, identity.dial(tcp, host)).await?;
+                Ok(PeerStream::Tls(stream, session))
             }
             #[cfg(feature = "simulation")]
             Self::Simulated(net) => Ok(PeerStream::Simulated(net.connect(addr).await?)),
@@ -70,7 +72,9 @@ impl Net {
         match (self, accepted) {
             (Self::Tls(identity), PeerStream::Tcp(tcp)) => {
                 tcp.set_nodelay(true).map_err(AcceptError::Failed)?;
-                identity.accept(tcp, Port::Peer, within).await.map(PeerStream::Tls)
+                let handshake = identity.accept(tcp, Port::Peer, within);
+                let (stream, session) = Session::open(identity, handshake).await?;
+                Ok(PeerStream::Tls(stream, session))
             }
             (_, as_it_is) => Ok(as_it_is),
         }
@@ -105,17 +109,33 @@ impl PeerListener {
 /// One connection. Once it is established, the code that runs it handles each variant separately.
 pub(super) enum PeerStream {
     Tcp(TcpStream),
-    Tls(Box<TlsStream>),
+    Tls(Box<TlsStream>, Arc<Session>),
     #[cfg(feature = "simulation")]
     Simulated(Box<dyn SimulatedStream>),
 }
 
 impl PeerStream {
+    /// Returns the certificates of the connection, or `None` without TLS.
+    pub(super) fn session(&self) -> Option<Arc<Session>> {
+        if let Self::Tls(_, session) = self { Some(Arc::clone(session)) } else { None }
+    }
+
+    /// Returns a future that ends when the CA of the other end is removed. Without TLS, it never ends.
+    pub(super) fn distrusted(&self) -> impl Future<Output = ()> + use<> {
+        let session = self.session();
+        async move {
+            match session {
+                Some(session) => session.distrusted().await,
+                None => pending().await,
+            }
+        }
+    }
+
     /// Registers the socket with the current runtime, so that it no longer needs the one that accepted it.
     pub(super) fn move_to_current_runtime(&mut self) -> io::Result<()> {
         let tcp = match self {
             Self::Tcp(tcp) => tcp,
-            Self::Tls(tls) => tls.get_mut().0,
+            Self::Tls(tls, _) => tls.get_mut().0,
             #[cfg(feature = "simulation")]
             Self::Simulated(_) => return Ok(()),
         };
@@ -129,7 +149,7 @@ impl PeerStream {
         match self {
             Self::Tcp(tcp) => tcp.set_nodelay(true),
             // `TCP_NODELAY` was already set before the TLS handshake, which consists of small writes.
-            Self::Tls(_) => Ok(()),
+            Self::Tls(..) => Ok(()),
             #[cfg(feature = "simulation")]
             Self::Simulated(_) => Ok(()),
         }
@@ -138,7 +158,7 @@ impl PeerStream {
     fn inner(&mut self) -> Pin<&mut dyn ByteStream> {
         match self {
             Self::Tcp(tcp) => Pin::new(tcp),
-            Self::Tls(tls) => Pin::new(tls),
+            Self::Tls(tls, _) => Pin::new(tls),
             #[cfg(feature = "simulation")]
             Self::Simulated(stream) => Pin::new(stream),
         }

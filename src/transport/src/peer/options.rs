@@ -82,6 +82,9 @@ pub(super) const NO_OTHER_ROUTE_AFTER: u32 = REROUTE_AFTER + 2;
 pub(super) const ROUND_TRIP_SAMPLES: usize = 9;
 /// Peers are told of a new round trip if it differs by this many ms and an eighth.
 pub(super) const ROUND_TRIP_JITTER_MS: u32 = 20;
+/// The heartbeat intervals for which the renewal of one connection may delay that of the next, in addition to
+/// the round trips that it needs.
+pub(super) const RENEWAL_HEARTBEATS: u32 = 2;
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;

@@ -1,6 +1,7 @@
 //! The pending calls of one link, and the delivery of their results.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -71,6 +72,17 @@ impl Pending {
     /// Cancels a call. Returns `Some(sent)` if it was still pending.
     pub(super) fn cancel(&mut self, call: u64) -> Option<bool> {
         self.calls.remove(&call).map(|call| call.sent)
+    }
+
+    pub(super) fn has_any(&self, calls: RangeInclusive<u64>) -> bool {
+        self.calls.range(calls).next().is_some()
+    }
+
+    /// Removes the calls with these numbers, and returns them.
+    pub(super) fn split_off(&mut self, calls: RangeInclusive<u64>) -> Self {
+        let mut removed = self.calls.split_off(calls.start());
+        self.calls.append(&mut removed.split_off(&(calls.end() + 1)));
+        Self { calls: removed }
     }
 
     /// Ends every call, in order. Calls that were sent are lost for `reason`, and the others fail with

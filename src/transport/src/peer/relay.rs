@@ -8,21 +8,33 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_runtime::task_supervision::poll_only_when_woken;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::time::timeout;
 
+use super::connection::CloseReason;
 use super::network_backend::PeerStream;
 use super::options::{READ_BUFFER_BYTES, RELAY_IDLE_TIMEOUT};
 use crate::limits::scaled;
 
-/// Copies both directions until one of them ends.
+/// Copies both directions until one of them ends, or the CA of either end is removed.
 pub(super) async fn splice(one: PeerStream, other: PeerStream, heartbeat: Duration) -> io::Result<()> {
     let idle_max = scaled(RELAY_IDLE_TIMEOUT, heartbeat);
+    let (one_distrusted, other_distrusted) = (one.distrusted(), other.distrusted());
     let (from_one, to_one) = split(one);
     let (from_other, to_other) = split(other);
+    let copy_both = async {
+        tokio::select! {
+            ended = copy(from_one, to_other, idle_max) => ended,
+            ended = copy(from_other, to_one, idle_max) => ended,
+        }
+    };
+
     tokio::select! {
-        ended = copy(from_one, to_other, idle_max) => ended,
-        ended = copy(from_other, to_one, idle_max) => ended,
+        biased;
+        () = poll_only_when_woken(one_distrusted) => Err(io::Error::other(CloseReason::Distrusted)),
+        () = poll_only_when_woken(other_distrusted) => Err(io::Error::other(CloseReason::Distrusted)),
+        ended = copy_both => ended,
     }
 }
 

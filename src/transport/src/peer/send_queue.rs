@@ -79,6 +79,12 @@ impl SendQueue {
         self.frames.push_front(frame);
     }
 
+    /// Adds a control frame at the end of the queue, ignoring the limits.
+    pub(super) fn push_last(&mut self, frame: PeerFrame) {
+        self.bytes += frame.wire_bytes();
+        self.frames.push_back(frame);
+    }
+
     /// Queues an empty frame and wakes the writer, unless other frames are queued. Any frame shows that the
     /// sender is alive.
     pub(super) fn signal(&mut self, kind: FrameKind, wake: &Notify) {

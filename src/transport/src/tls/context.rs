@@ -3,17 +3,20 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_config::Config;
 
 use super::identity::Audience;
 use super::metrics::TlsMetrics;
-use super::{Identity, TlsError};
+use super::{Identity, TlsError, expiry};
 
 /// The certificates of one node. It is cheap to clone. The default has none.
 #[derive(Debug, Clone, Default)]
 pub struct Security {
     clients: Option<Arc<Identity>>,
     peers: Option<Arc<Identity>>,
+    /// When the chain of each certificate in use expires, in s since 1970.
+    expiries: Arc<Mutex<Vec<(Audience, i64)>>>,
     metrics: Arc<TlsMetrics>,
 }
 
@@ -27,10 +30,21 @@ impl Security {
     /// CA file.
     pub fn load(config: &Config) -> Result<Self, TlsError> {
         let metrics = Arc::<TlsMetrics>::default();
-        let load = |audience, files| Identity::load(audience, files, metrics.clone()).map(Arc::new);
+        let load = |audience, files| {
+            // Without a peer port, only clients ever see the certificate.
+            let is_for_peers = audience == Audience::Peers && config.accepts_peers;
+            let identity = Identity::load(audience, files, metrics.clone())?;
+            Ok::<_, TlsError>(Arc::new(if is_for_peers { identity.verified_for_peers() } else { identity }))
+        };
         let clients = config.client_tls().map(|files| load(Audience::Clients, files)).transpose()?;
         let peers = config.peer_tls().map(|files| load(Audience::Peers, files)).transpose()?;
-        Ok(Self { clients, peers, metrics })
+
+        let security = Self { clients, peers, expiries: Arc::default(), metrics };
+        security.update_expiries();
+        for problem in security.problems() {
+            tracing::error!(problem, "cannot verify this node's TLS certificate");
+        }
+        Ok(security)
     }
 
     /// Returns the certificate for clients, or `None` if clients use plain text.
@@ -48,24 +62,60 @@ impl Security {
         self.clients.is_some() || self.peers.is_some()
     }
 
-    /// Loads files that have changed ([`Identity::reload`]). Blocks while it reads.
+    /// Loads files that have changed. If they cannot be used, the old ones stay in use, and
+    /// [`Self::problems`] gives the reason. Blocks while it reads.
     pub fn reload(&self) {
-        for identity in self.clients.iter().chain(&self.peers) {
-            identity.reload();
+        let mut has_changed = self.peers.as_ref().is_some_and(|peers| peers.reload(None));
+        if let Some(clients) = &self.clients {
+            let peers = self.peers.as_deref();
+            has_changed |= clients.reload(peers.filter(|peers| peers.shares_certificate_with(clients)));
+        }
+
+        if has_changed {
+            self.update_expiries();
         }
     }
 
-    /// Returns the time at which the first certificate in use expires, in ms since 1970.
+    fn update_expiries(&self) {
+        let mut expiries = self.expiries.lock();
+        expiries.clear();
+
+        let peer_files = self.peers.as_ref().map(|peers| peers.current());
+        if let Some(clients) = &self.clients {
+            // The root of the certificate for clients is often only in the CA file for peers.
+            let files = clients.current();
+            let mut authorities = files.authorities.clone();
+            authorities.extend(peer_files.iter().flat_map(|files| files.authorities.clone()));
+            expiries.push((Audience::Clients, expiry::of_chain(&files.chain, &authorities)));
+        }
+        if let Some(files) = peer_files {
+            expiries.push((Audience::Peers, expiry::of_chain(&files.chain, &files.authorities)));
+        }
+    }
+
+    /// Returns the earliest expiry of the certificates in use and of the CAs that they depend on, in ms since
+    /// 1970.
     pub fn expires_ms(&self) -> Option<u64> {
-        let both = self.clients.iter().chain(&self.peers);
-        let first_s = both.map(|identity| identity.not_after_s()).min()?;
+        let first_s = self.expiries.lock().iter().map(|(_, at_s)| *at_s).min()?;
         Some(u64::try_from(first_s).unwrap_or(0).saturating_mul(1000))
+    }
+
+    /// Describes the changed files that were refused, and a certificate in use that peers would refuse.
+    pub fn problems(&self) -> Vec<String> {
+        let peers = self.peers.as_ref();
+        let mut problems = Vec::from_iter(peers.and_then(|peers| peers.unverified()));
+        for identity in peers.into_iter().chain(&self.clients) {
+            if let Some(reason) = identity.refusal() {
+                problems.push(format!("a reload was refused, so the previous files stay in use: {reason}"));
+            }
+        }
+
+        problems.dedup();
+        problems
     }
 
     /// Returns the metrics as Prometheus text.
     pub fn metrics(&self) -> String {
-        let clients = self.clients.iter().map(|identity| (Audience::Clients, identity.not_after_s()));
-        let peers = self.peers.iter().map(|identity| (Audience::Peers, identity.not_after_s()));
-        self.metrics.text(&clients.chain(peers).collect::<Vec<_>>())
+        self.metrics.text(&self.expiries.lock())
     }
 }

@@ -48,6 +48,12 @@ impl Contents {
         PrivateKeyDer::from_pem_slice(&self.key).map_err(reason)
     }
 
+    /// Returns the certificates in the CA file, or none if there is no such file.
+    pub(super) fn authorities(&self, files: &TlsFiles) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let (Some(ca), Some(path)) = (&self.ca, &files.ca) else { return Ok(Vec::new()) };
+        certificates(ca, path)
+    }
+
     pub(super) fn roots(&self, files: &TlsFiles) -> Result<Option<RootCertStore>, TlsError> {
         let (Some(ca), Some(path)) = (&self.ca, &files.ca) else { return Ok(None) };
         roots(ca, path).map(Some)

@@ -2,17 +2,20 @@
 
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quorate_config::TlsFiles;
 use quorate_runtime::clock::wall_ms;
-use rustls::ServerConfig;
 use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, RootCertStore, ServerConfig};
+use tokio::sync::watch;
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, date};
 use super::dialer::{Dialer, server_name};
 use super::files::Contents;
 use super::metrics::{Reload, TlsMetrics};
+use super::rustls_config::Role;
 use super::{TlsError, rustls_config};
 
 /// The parties to which a certificate is presented: clients or peers.
@@ -35,12 +38,17 @@ impl Audience {
 
 /// The content of the TLS files, and the rustls configurations built from it.
 #[derive(Debug)]
-struct CurrentIdentity {
+pub(super) struct CurrentIdentity {
     contents: Contents,
+    /// The certificate, followed by the intermediate ones.
+    pub(super) chain: Vec<CertificateDer<'static>>,
+    /// The certificates in the CA file.
+    pub(super) authorities: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
     server: Arc<ServerConfig>,
     /// The configuration for connections to peers. Certificates for clients have none.
     dialer: Option<Dialer>,
-    not_after_s: i64,
+    certificate: Certificate,
 }
 
 /// A certificate in use.
@@ -48,7 +56,11 @@ struct CurrentIdentity {
 pub struct Identity {
     audience: Audience,
     files: TlsFiles,
-    current: RwLock<Arc<CurrentIdentity>>,
+    pub(super) current: watch::Sender<Arc<CurrentIdentity>>,
+    /// Whether a reloaded certificate must pass the CA file.
+    is_verified_at_reload: bool,
+    /// Why peers would refuse the certificate in use, if they would have done so ever since it was loaded.
+    unverified: Mutex<Option<String>>,
     /// Why the current TLS files were rejected. Kept so that the reason is logged only once.
     refused: Mutex<Option<String>>,
     /// The address for which every reloaded certificate must be valid, once the one in use is.
@@ -67,11 +79,27 @@ impl Identity {
         metrics: Arc<TlsMetrics>,
     ) -> Result<Self, TlsError> {
         let current = CurrentIdentity::of(audience, &files, Contents::read(&files)?)?;
-        if current.not_after_s <= now_s() {
+        if current.certificate.not_after_s <= now_s() {
             tracing::error!(certificate = %files.cert.display(), "the certificate has expired; handshakes will fail");
         }
-        let current = RwLock::new(Arc::new(current));
-        Ok(Self { audience, files, current, refused: Mutex::default(), address: OnceLock::new(), metrics })
+
+        Ok(Self {
+            audience,
+            files,
+            current: watch::Sender::new(Arc::new(current)),
+            is_verified_at_reload: false,
+            unverified: Mutex::default(),
+            refused: Mutex::default(),
+            address: OnceLock::new(),
+            metrics,
+        })
+    }
+
+    /// Verifies the certificate against the CA file, now and at every reload. A failure now is only reported,
+    /// because there are no working files to keep.
+    pub(super) fn verified_for_peers(self) -> Self {
+        let unverified = self.current().check_own_chain(&self.files).err().map(|error| error.to_string());
+        Self { is_verified_at_reload: true, unverified: Mutex::new(unverified), ..self }
     }
 
     /// Checks that peers which connect to `address`, given as `host:port`, accept the certificate's names.
@@ -80,43 +108,80 @@ impl Identity {
     /// # Errors
     /// [`TlsError::WrongHost`] if the certificate is not valid for the host.
     pub fn require_address(&self, address: &str) -> Result<(), TlsError> {
-        self.current.read().check_address(&self.files, address)?;
+        self.current().check_address(&self.files, address)?;
         self.address.get_or_init(|| address.to_owned());
         Ok(())
     }
 
-    /// Loads files that have changed. New handshakes use them, and existing connections stay as they are. If
-    /// the files cannot be used, the old certificate stays in use and the reason is logged once. Blocks while
-    /// it reads.
-    pub fn reload(&self) {
-        match self.try_reload() {
-            Ok(false) => *self.refused.lock() = None,
-            Ok(true) => {
-                *self.refused.lock() = None;
-                self.metrics.reloaded(self.audience, Reload::Used);
-                let until = crate::tls::certificate::date(self.not_after_s());
-                tracing::info!(certificate = self.audience.name(), until, "reloaded the certificate");
-            }
-            Err(error) => self.refuse(error.to_string()),
+    /// Loads files that have changed, and returns whether it did. If the files cannot be used, the old ones
+    /// stay in use and the reason is logged once. Blocks while it reads.
+    ///
+    /// If this certificate for clients is also the one for peers, `peers` is that identity, and has just been
+    /// reloaded. Its decision then applies to both.
+    pub(super) fn reload(&self, peers: Option<&Self>) -> bool {
+        let reloaded = self.try_reload(peers);
+        let is_reloaded = reloaded == Ok(true);
+        match reloaded {
+            Ok(_) => *self.refused.lock() = None,
+            Err(reason) => self.refuse(reason),
         }
+
+        if is_reloaded {
+            self.metrics.reloaded(self.audience, Reload::Used);
+            let until = date(self.current().certificate.not_after_s);
+            tracing::info!(certificate = self.audience.name(), until, "reloaded the certificate");
+        }
+
+        // Time alone can end the problem, if the certificate was not valid yet.
+        let mut unverified = self.unverified.lock();
+        if unverified.is_some() {
+            *unverified = self.current().check_own_chain(&self.files).err().map(|error| error.to_string());
+        }
+        is_reloaded
     }
 
-    fn try_reload(&self) -> Result<bool, TlsError> {
-        let contents = Contents::read(&self.files)?;
-        if self.current.read().contents == contents {
-            return Ok(false);
+    fn try_reload(&self, peers: Option<&Self>) -> Result<bool, String> {
+        let Some(new) = self.read_changed().map_err(|error| error.to_string())? else { return Ok(false) };
+
+        if let Some(peers) = peers {
+            if let Some(reason) = peers.refusal() {
+                return Err(reason);
+            }
+            // The file has changed again since it was verified. The next reload decides about it.
+            if peers.current().chain != new.chain {
+                return Ok(false);
+            }
         }
+
+        self.current.send_replace(Arc::new(new));
+        Ok(true)
+    }
+
+    /// Reads and checks the files. Returns `None` if they are the ones in use.
+    fn read_changed(&self) -> Result<Option<CurrentIdentity>, TlsError> {
+        let contents = Contents::read(&self.files)?;
+        if self.current().contents == contents {
+            return Ok(None);
+        }
+
         let new = CurrentIdentity::of(self.audience, &self.files, contents)?;
-        if new.not_after_s <= now_s() {
-            let reason = "it has expired already".to_owned();
-            return Err(TlsError::Content { path: self.files.cert.clone(), reason });
+        let invalid = |reason| TlsError::Content { path: self.files.cert.clone(), reason };
+        if new.certificate.not_after_s <= now_s() {
+            return Err(invalid("it has expired already".to_owned()));
+        }
+        if new.certificate.not_before_s > now_s() {
+            return Err(invalid(format!("it is not valid before {}", date(new.certificate.not_before_s))));
         }
         if let Some(address) = self.address.get() {
             new.check_address(&self.files, address)?;
         }
 
-        *self.current.write() = Arc::new(new);
-        Ok(true)
+        // If the files in use have never passed this check, there are no working ones to keep. A refusal
+        // would only prevent the renewal of a certificate that clients accept.
+        if self.is_verified_at_reload && self.unverified().is_none() {
+            new.check_own_chain(&self.files)?;
+        }
+        Ok(Some(new))
     }
 
     fn refuse(&self, reason: String) {
@@ -133,19 +198,33 @@ impl Identity {
         *refused = Some(reason);
     }
 
-    /// Returns the time at which the certificate in use expires, in s since 1970.
-    pub fn not_after_s(&self) -> i64 {
-        self.current.read().not_after_s
+    /// Returns why the last reload has refused the files, if it has.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.refused.lock().clone()
+    }
+
+    /// Returns why peers would refuse the certificate in use, if it was loaded in spite of that.
+    pub(super) fn unverified(&self) -> Option<String> {
+        self.unverified.lock().clone()
+    }
+
+    /// Returns whether both identities read their certificate from the same file.
+    pub(super) fn shares_certificate_with(&self, other: &Self) -> bool {
+        self.files.cert == other.files.cert
+    }
+
+    pub(super) fn current(&self) -> Arc<CurrentIdentity> {
+        self.current.borrow().clone()
     }
 
     pub(super) fn server(&self) -> Arc<ServerConfig> {
-        self.current.read().server.clone()
+        self.current().server.clone()
     }
 
     /// Returns the configuration for the dialling end of the next handshake, or `None` if this certificate is
     /// for clients.
     pub(crate) fn dialer(&self) -> Option<Dialer> {
-        self.current.read().dialer.clone()
+        self.current().dialer.clone()
     }
 }
 
@@ -158,11 +237,11 @@ impl CurrentIdentity {
                 key: contents.key(files)?,
             })
         };
-        let first = &contents.chain(files)?[0];
+        let chain = contents.chain(files)?;
         let invalid = |reason| TlsError::Content { path: files.cert.clone(), reason };
-        let not_after_s = Certificate::of(first).map_err(|error| invalid(error.to_string()))?.not_after_s;
+        let certificate = Certificate::of(&chain[0]).map_err(|error| invalid(error.to_string()))?;
         let roots = contents.roots(files)?;
-        let (server, dialer) = match (audience, roots) {
+        let (server, dialer) = match (audience, roots.clone()) {
             (Audience::Clients, roots) => {
                 (rustls_config::for_clients(own()?, roots).map_err(unusable)?, None)
             }
@@ -172,20 +251,64 @@ impl CurrentIdentity {
                 (rustls_config::for_peers(own()?, roots).map_err(unusable)?, Some(Dialer::new(dialling)))
             }
         };
-        Ok(Self { contents, server: Arc::new(server), dialer, not_after_s })
+
+        let authorities = contents.authorities(files)?;
+        let roots = roots.unwrap_or_else(RootCertStore::empty);
+        Ok(Self { contents, chain, authorities, roots, server: Arc::new(server), dialer, certificate })
+    }
+
+    /// Verifies the chain of a node against the CA file, as of the time `at`.
+    pub(super) fn verify(
+        &self,
+        chain: &[CertificateDer<'_>],
+        role: Role,
+        at: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        rustls_config::verify_node(chain, role, &self.roots, at)
+    }
+
+    /// Checks that a peer with the same CA file would accept this certificate, in both directions.
+    fn check_own_chain(&self, files: &TlsFiles) -> Result<(), TlsError> {
+        let ca = files.ca.as_ref().ok_or_else(|| TlsError::NoCa(files.cert.clone()))?;
+        for role in [Role::Server, Role::Client] {
+            if let Err(error) = self.verify(&self.chain, role, rustls_config::now()) {
+                let reason = explain(&error);
+                return Err(TlsError::Unverified { path: files.cert.clone(), ca: ca.clone(), reason });
+            }
+        }
+        Ok(())
     }
 
     fn check_address(&self, files: &TlsFiles, address: &str) -> Result<(), TlsError> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let first = &self.contents.chain(files)?[0];
-        let parsed = ParsedCertificate::try_from(first)
+        let parsed = ParsedCertificate::try_from(&self.chain[0])
             .map_err(|source| TlsError::Unusable { path: files.cert.clone(), source })?;
         if server_name(host).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()) {
             return Ok(());
         }
 
-        let names = Certificate::of(first).map(|certificate| certificate.names).unwrap_or_default();
+        let names = self.certificate.names.clone();
         Err(TlsError::WrongHost { path: files.cert.clone(), address: address.to_owned(), names })
+    }
+}
+
+/// Describes a failed verification. The text of rustls can contain the present time, so that one problem
+/// would be logged and counted at every reload.
+fn explain(error: &rustls::Error) -> String {
+    use CertificateError as E;
+    let rustls::Error::InvalidCertificate(error) = error else { return error.to_string() };
+    match error {
+        E::UnknownIssuer | E::BadSignature => {
+            "no CA in that file has signed it, or an intermediate certificate is missing".to_owned()
+        }
+        E::Expired | E::ExpiredContext { .. } => "it or an intermediate certificate has expired".to_owned(),
+        E::NotValidYet | E::NotValidYetContext { .. } => {
+            "it or an intermediate certificate is not valid yet".to_owned()
+        }
+        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
+            "it must allow both server and client authentication".to_owned()
+        }
+        other => other.to_string(),
     }
 }
 

@@ -124,7 +124,7 @@ impl TlsMetrics {
         let mut scrape = Scrape::default();
         let times =
             expiries.iter().map(|(audience, at_s)| (audience.name(), u64::try_from(*at_s).unwrap_or(0)));
-        let help = "Expiry time of the certificate in use, in seconds since the Unix epoch.";
+        let help = "Earliest expiry in the chain of the certificate in use, in seconds since the Unix epoch.";
         scrape.gauge("quorate_tls_certificate_expiry_timestamp_seconds", help).by("certificate", times);
 
         let mut reloads =

@@ -4,7 +4,8 @@
 //! Guarantees:
 //! - Without TLS, a stream has no overhead.
 //! - Every handshake has a timeout.
-//! - Changed certificate files are used for new handshakes, but only if they are valid.
+//! - Changed certificate files are used for new handshakes, but only if they are valid. A certificate for
+//!   peers must also pass this node's own CA file.
 //! - A handshake fails if the certificate is expired, is signed by an unknown CA, is for another name, or is
 //!   a client certificate where a node is expected.
 
@@ -12,6 +13,7 @@ pub mod ca;
 pub mod certificate;
 mod context;
 mod dialer;
+mod expiry;
 mod files;
 mod handshake;
 mod identity;
@@ -19,6 +21,7 @@ mod listener;
 mod metrics;
 mod peer_verifier;
 mod rustls_config;
+mod session;
 mod stream;
 
 use std::path::PathBuf;
@@ -31,6 +34,7 @@ pub(crate) use self::handshake::AcceptError;
 pub use self::identity::Identity;
 pub use self::listener::{ClientAcceptor, ClientListener, HTTP_PLAINTEXT_ERROR, RESP_PLAINTEXT_ERROR};
 pub use self::metrics::Port;
+pub(crate) use self::session::Session;
 pub(crate) use self::stream::ByteStream;
 pub use self::stream::Stream;
 
@@ -77,6 +81,16 @@ pub enum TlsError {
         address: String,
         /// The host names and IP addresses in the certificate.
         names: Vec<String>,
+    },
+    /// A peer with the same CA file as this node would refuse this node's certificate.
+    #[error("{}: peers with the CA file {} refuse this certificate: {reason}", path.display(), ca.display())]
+    Unverified {
+        /// The file of the certificate.
+        path: PathBuf,
+        /// The CA file.
+        ca: PathBuf,
+        /// Why the verification fails.
+        reason: String,
     },
     /// No CA file is configured. Peers need one to verify each other.
     #[error("{}: no CA file is configured for this certificate", .0.display())]

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_runtime::clock::wall_ms;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 
@@ -27,7 +27,38 @@ struct WallClock;
 
 impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(wall_ms())))
+        Some(now())
+    }
+}
+
+pub(super) fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(wall_ms()))
+}
+
+/// The end of a TLS connection that presents a certificate. A node has both roles.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Role {
+    Client,
+    Server,
+}
+
+/// Verifies the chain of a node as a handshake at the time `at` would, except for the host name.
+pub(super) fn verify_node(
+    chain: &[CertificateDer<'_>],
+    role: Role,
+    roots: &RootCertStore,
+    at: UnixTime,
+) -> Result<(), rustls::Error> {
+    let (first, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    match role {
+        Role::Client => {
+            PeerVerifier(verifier(roots.clone())?).verify_client_cert(first, intermediates, at).map(drop)
+        }
+        Role::Server => {
+            let first = ParsedCertificate::try_from(first)?;
+            let algorithms = provider().signature_verification_algorithms.all;
+            verify_server_cert_signed_by_trust_anchor(&first, roots, intermediates, at, algorithms)
+        }
     }
 }
 

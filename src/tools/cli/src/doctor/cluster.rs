@@ -490,9 +490,18 @@ fn clocks(nodes: &[NodeView]) -> Vec<Finding> {
     check.or_passed(format!("clock skew is at most {apart} ms"))
 }
 
-/// Checks certificate expiry against each node's own clock, which is in the same response.
+/// Reports the nodes' problems with their TLS files, and checks certificate expiry against each node's own
+/// clock, which is in the same response.
 fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
     let mut check = Check::new("tls");
+    for node in nodes {
+        for problem in &node.certificate_problems {
+            let hint = "correct the certificate, key or CA file before the node restarts; it reloads them \
+                 automatically";
+            check.problem(format!("node {}: {problem}", node.id), hint);
+        }
+    }
+
     let days_left = |node: &NodeView| {
         let at_ms = node.certificate_expires_ms?;
         let now_ms = node.clock_ms?;
@@ -504,8 +513,8 @@ fn certificates(nodes: &[NodeView]) -> Vec<Finding> {
             ..=0 => format!("the certificate of node {node} has expired, or expires within a day"),
             days => format!("the certificate of node {node} expires in {days} days"),
         };
-        let hint = "replace it, and the node reloads it automatically; for certificates from quorate tls init: \
-             quorate tls renew DIR NAME";
+        let hint = "replace it or the CA that expires first (see quorate tls show FILE), and the node reloads it \
+             automatically; for certificates from quorate tls init: quorate tls renew DIR NAME";
         check.problem(detail, hint);
     }
     check.or_passed(match all.iter().map(|(_, days)| days).min() {

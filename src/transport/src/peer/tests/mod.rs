@@ -1,5 +1,6 @@
 //! Tests of the whole transport over loopback.
 
+mod ca_rotation;
 mod calls;
 mod duplicate;
 mod failures;

@@ -13,8 +13,12 @@ use super::super::{CallError, Handler, Net, Route, Transport, TransportConfig};
 use super::harness::*;
 
 async fn start_probing(node: u64, handler: Arc<dyn Handler>) -> Transport {
+    start_probing_on(Net::Tcp, node, handler).await
+}
+
+pub(super) async fn start_probing_on(net: Net, node: u64, handler: Arc<dyn Handler>) -> Transport {
     let heartbeat = crate::limits::HEARTBEAT_DEFAULT;
-    let config = TransportConfig { node, listen: any_port(), net: Net::Tcp, heartbeat };
+    let config = TransportConfig { node, listen: any_port(), net, heartbeat };
     let transport = Transport::bind_with(config, Tuning::default()).await.unwrap();
     transport.set_cluster(7);
     transport.start_liveness().await.unwrap();
@@ -23,13 +27,13 @@ async fn start_probing(node: u64, handler: Arc<dyn Handler>) -> Transport {
 }
 
 /// Returns a listener that never accepts, as the address of a peer behind a firewall.
-async fn break_link(from: &Transport, to: u64) -> TcpListener {
+pub(super) async fn break_link(from: &Transport, to: u64) -> TcpListener {
     let listener = TcpListener::bind(any_port()).await.unwrap();
     from.set_peer(to, &listener.local_addr().unwrap().to_string());
     listener
 }
 
-async fn await_route(from: &Transport, to: u64, route: Route) {
+pub(super) async fn await_route(from: &Transport, to: u64, route: Route) {
     let deadline = Instant::now() + LONG;
     while from.links()[&to].route != route || !from.reaches(to) {
         assert!(Instant::now() < deadline, "{route:?} was not chosen: {:?}", from.connectivity());

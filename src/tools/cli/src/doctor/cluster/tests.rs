@@ -206,6 +206,12 @@ fn expiring_certificate_is_reported() {
 }
 
 #[test]
+fn problem_with_tls_files_is_reported() {
+    let found = problems_after(|c, _| c.nodes[1].certificate_problems = vec!["a reload was refused".into()]);
+    assert_only(&found, "tls", "node 2: a reload was refused");
+}
+
+#[test]
 fn down_node_is_reported_only_once() {
     let found = problems_after(|c, _| {
         let spec = |n: &NodeView| NodeSpec {

@@ -1,0 +1,76 @@
+//! Decides when a TLS connection is replaced because it uses an outdated certificate
+//! (`docs/design/security.md`). Otherwise the removal of the old CA would close all connections at once.
+//!
+//! The end that makes the calls always performs the replacement. The other end requests it with a `Reopen`
+//! frame. A relay cannot send frames, so the node that has connected to it watches its certificate.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+
+use quorate_primitives::NodeId;
+use rustls::pki_types::CertificateDer;
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
+
+use super::context::TransportContext;
+use super::network_backend::PeerStream;
+use super::options::{DIAL_ROUND_TRIPS, RENEWAL_HEARTBEATS};
+use crate::tls::Session;
+
+/// The state that the renewals of all connections of a node share.
+#[derive(Debug, Default)]
+pub(super) struct Renewals {
+    /// Locked while a connection is being renewed.
+    in_progress: Mutex<()>,
+    /// The certificates that each node has presented when this node last connected to it.
+    certificates: watch::Sender<BTreeMap<NodeId, Vec<CertificateDer<'static>>>>,
+}
+
+impl Renewals {
+    /// Records the certificate on a connection that this node has just opened to `node`.
+    pub(super) fn record_certificate(&self, node: NodeId, stream: &PeerStream) {
+        let Some(session) = stream.session() else { return };
+        self.certificates.send_if_modified(|known| {
+            let previous = known.insert(node, session.peer_chain().to_vec());
+            previous.as_deref() != Some(session.peer_chain())
+        });
+    }
+
+    /// Waits until `relay` has presented another certificate than in `session`. A relay renews its own
+    /// connections after a change, so this node soon sees the new one.
+    async fn relay_certificate_changed(&self, relay: Option<NodeId>, session: &Session) {
+        let Some(relay) = relay else { return pending().await };
+        let mut certificates = self.certificates.subscribe();
+
+        // The wait cannot fail, because `self` owns the sender.
+        let _ = certificates
+            .wait_for(|known| known.get(&relay).is_some_and(|chain| chain != session.peer_chain()))
+            .await;
+    }
+}
+
+/// Calls `start` once, when a connection with `peer` is to be renewed. `relay` is the node through which this
+/// node has opened it. Never returns: dropping the future lets the next connection begin.
+pub(super) async fn schedule(
+    context: &TransportContext,
+    session: Option<Arc<Session>>,
+    peer: NodeId,
+    relay: Option<NodeId>,
+    start: impl FnOnce(),
+) -> std::convert::Infallible {
+    let Some(session) = session else { return pending().await };
+    tokio::select! {
+        () = session.own_certificate_changed() => {}
+        () = context.renewals.relay_certificate_changed(relay, &session) => {}
+    }
+
+    // The lock has a time limit, so that a peer which is paused or refuses the new certificate cannot keep
+    // the other connections on the old one. The request and the switch each add a round trip to the dial.
+    let in_progress = context.renewals.in_progress.lock().await;
+    start();
+    sleep(RENEWAL_HEARTBEATS * context.heartbeat + (DIAL_ROUND_TRIPS + 2) * context.round_trip(peer)).await;
+    drop(in_progress);
+
+    pending().await
+}
