@@ -237,6 +237,13 @@ fn background_traffic_does_not_block_requests_on_a_narrow_link() {
     assert_valid(Profile::FiveNodes, 452..453);
 }
 
+/// Regression test: two nodes stayed unavailable, because their links to the leader still carried probes.
+#[test]
+#[ignore = "long: simulates five nodes under load"]
+fn nodes_with_narrow_links_to_the_leader_serve_through_a_relay() {
+    assert_valid(Profile::NarrowLinks, 0..short_or_full(2, 6));
+}
+
 #[test]
 fn small_mset_takes_three_round_trips() {
     assert_valid(Profile::RoundTrips, 0..1);

@@ -37,8 +37,8 @@ pub enum Effect {
     NodeFailure(u64),
     /// The link from one node to another is cut, or accepts no connections.
     LinkFailure(u64, u64),
-    /// The link from one node to another is slower than supported. Once that is detected, it counts as a
-    /// failure.
+    /// The link from one node to another is slower than supported, or narrow. Once that is detected, it
+    /// counts as a failure.
     SlowLink(u64, u64),
     /// Any request may time out, for example because a disk is slow.
     Delay,

@@ -77,6 +77,8 @@ pub enum Fault {
     /// Slots migrate to another group. Sampled separately from the other faults, so that existing seeds keep
     /// their plans.
     MoveSlots,
+    /// Links drop large packets, as with a wrong MTU. It is sampled separately too.
+    LargePacketLoss,
     /// A leadership transfer while messages to the leader are delayed, so that old responses arrive after
     /// another node leads. Only profiles use this fault and the ones below; swarm testing samples their
     /// individual steps.
@@ -165,6 +167,8 @@ pub enum Script {
     LostCandidate,
     /// The disk of one voter is stuck when an operator removes another voter.
     StuckVoter,
+    /// The leader's links to two of its four peers carry 5 kB/s. With odd seeds they drop large packets.
+    NarrowLinks,
 }
 
 /// A measurement of the coordinator of cross-group writes.
@@ -311,7 +315,7 @@ impl Plan {
             keys: random.random_range(1..=4),
             pause_ns: one_of(random, &[5 * MS, 20 * MS, 60 * MS]),
             ttl_ms: one_of(random, &[200, 1000, 4000]),
-            faults: faults(random).into_iter().chain(moves(seed)).collect(),
+            faults: faults(random).into_iter().chain(moves(seed)).chain(large_packet_loss(seed)).collect(),
             fault_interval_ns: one_of(random, &[200 * MS, 600 * MS, 1500 * MS]),
             fault_duration_ns: one_of(random, &[200 * MS, 1000 * MS, 3000 * MS]),
             faults_during_bootstrap: random.random_bool(0.2),
@@ -411,6 +415,11 @@ fn moves(seed: Seed) -> Option<Fault> {
     seed.stream("slots").random_bool(0.3).then_some(Fault::MoveSlots)
 }
 
+/// The fault that drops large packets, if this seed enables it.
+fn large_packet_loss(seed: Seed) -> Option<Fault> {
+    seed.stream("large packets").random_bool(0.4).then_some(Fault::LargePacketLoss)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -423,8 +432,8 @@ mod tests {
         assert_eq!(plans[7], Plan::generate(Seed(7), None));
         assert_ne!(plans[7], plans[8]);
         let seen: BTreeSet<Fault> = plans.iter().flat_map(|plan| plan.faults.clone()).collect();
-        assert_eq!(seen, FAULTS.into_iter().chain([Fault::MoveSlots]).collect());
-        assert!(plans.iter().all(|plan| plan.faults.len() < FAULTS.len()), "every plan omits some fault");
+        assert_eq!(seen, FAULTS.into_iter().chain([Fault::MoveSlots, Fault::LargePacketLoss]).collect());
+        assert!(plans.iter().all(|plan| plan.faults.len() < seen.len()), "every plan omits some fault");
         let lost = |plan: &Plan| [Fault::Members, Fault::Replace].iter().all(|f| plan.faults.contains(f));
         assert!(!plans.iter().any(lost));
     }

@@ -91,6 +91,9 @@ pub enum Profile {
     LostCandidate,
     /// Scripted: the disk of one voter is stuck when an operator removes another voter.
     StuckVoter,
+    /// Scripted: the leader's links to two of its four peers carry 5 kB/s. With odd seeds they drop large
+    /// packets.
+    NarrowLinks,
     /// Scenario: cross-group writes to a thousand keys, compared with a million.
     PopularKeys,
     /// Scenario: other requests need the keys that consecutive rounds lock.
@@ -156,6 +159,7 @@ impl Profile {
             Self::FailedLeader => "failed-leader",
             Self::LostCandidate => "lost-candidate",
             Self::StuckVoter => "stuck-voter",
+            Self::NarrowLinks => "narrow-links",
             Self::PopularKeys => "popular-keys",
             Self::FairRounds => "fair-rounds",
             Self::ManyClients => "many-clients",
@@ -175,7 +179,7 @@ impl Profile {
     pub(crate) fn seconds(self) -> Option<u64> {
         match self {
             Self::Redis => Some(2),
-            Self::FailedLeader | Self::LostCandidate | Self::StuckVoter => Some(0),
+            Self::FailedLeader | Self::LostCandidate | Self::StuckVoter | Self::NarrowLinks => Some(0),
             _ => None,
         }
     }
@@ -234,6 +238,9 @@ impl Plan {
             Profile::FailedLeader => Self { script: Some(Script::FailedLeader), ..scripted },
             Profile::LostCandidate => Self { script: Some(Script::LostCandidate), ..scripted },
             Profile::StuckVoter => Self { script: Some(Script::StuckVoter), ..scripted },
+            Profile::NarrowLinks => {
+                Self { script: Some(Script::NarrowLinks), nodes: 5, replication_factor: 5, ..scripted }
+            }
             Profile::PopularKeys => measured(Scenario::PopularKeys),
             Profile::FairRounds => measured(Scenario::FairRounds),
             Profile::ManyClients => measured(Scenario::ManyClients),

@@ -4,6 +4,7 @@
 //! testing anything. A script waits for the state that the bug needs, and fails if that state does not occur.
 
 use std::io::ErrorKind;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use quorate_checker::history::{Consistency, Input, Outcome};
@@ -19,7 +20,8 @@ use crate::cluster::Cluster;
 use crate::outcome::Violation;
 use crate::plan::Script;
 use crate::simulation::Simulation;
-use crate::world::clock::SECOND;
+use crate::world::clock::{MS, SECOND};
+use crate::world::net::{Link, NARROW_BYTES_PER_MS};
 
 /// The only data group.
 const GROUP: u32 = 1;
@@ -30,6 +32,10 @@ const REQUESTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a disk stays stuck, in ns. That outlasts a write, a removal and another write.
 const STUCK_NS: u64 = 3 * WITHIN_NS;
+/// How long the links stay narrow, in ns. That outlasts a repeated test of each link.
+const NARROW_NS: u64 = 8 * SECOND;
+/// The time in which every write must succeed while links are narrow.
+const REROUTED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Runs the plan's script, if it has one, on machines that have just been started.
 pub(crate) fn inject(sim: &mut Simulation) -> Result<(), Violation> {
@@ -37,6 +43,7 @@ pub(crate) fn inject(sim: &mut Simulation) -> Result<(), Violation> {
         Some(Script::FailedLeader) => fail_leader(sim),
         Some(Script::LostCandidate) => lose_candidate(sim),
         Some(Script::StuckVoter) => remove_beside_stuck_voter(sim),
+        Some(Script::NarrowLinks) => narrow_two_links_of_the_leader(sim),
         None => Ok(()),
     }
 }
@@ -120,6 +127,57 @@ fn remove_beside_stuck_voter(sim: &mut Simulation) -> Result<(), Violation> {
     let usual_ns = sim.cluster.plan.sync_ns;
     set_sync_ns(sim, usual_ns);
     sim.until("the stuck voter catches up", STUCK_NS, Cluster::converged)
+}
+
+/// Requires that no write fails, while a client at every node writes 2 kB ten times a second.
+fn narrow_two_links_of_the_leader(sim: &mut Simulation) -> Result<(), Violation> {
+    sim.until("the cluster serves", WITHIN_NS, |cluster| {
+        liveness::has_leaders(cluster) && cluster.all_ready() && cluster.converged()
+    })?;
+
+    let leader = sim.cluster.leader_of(GROUP).expect("every group has a leader");
+    let mut peers = sim.cluster.numbers(|machine| machine.number != leader);
+    peers.shuffle(&mut sim.cluster.seed.stream("narrow links"));
+    let usual = sim.cluster.plan.link;
+    let narrow = if sim.cluster.seed.0.is_multiple_of(2) {
+        Link { bytes_per_ms: NARROW_BYTES_PER_MS, ..usual }
+    } else {
+        Link { packet_bytes_max: Some(1400), ..usual }
+    };
+    for &peer in &peers[..2] {
+        sim.cluster.network.set_link(leader, peer, narrow);
+        sim.cluster.network.set_link(peer, leader, narrow);
+    }
+
+    let (sender, results) = mpsc::channel();
+    let mut writes = 0;
+    let until_ns = sim.cluster.now_ns + NARROW_NS;
+    while sim.cluster.now_ns < until_ns {
+        for (&number, machine) in &sim.cluster.machines {
+            let sender = sender.clone();
+            let write = vec![("narrow".to_owned(), Input::Set { value: "v".repeat(2000), ttl_ms: None })];
+            machine.spawn(move |node| async move {
+                // The receiver is gone only after a violation.
+                let _ = sender.send((number, request::execute(node, write, REROUTED_WITHIN).await));
+            });
+            writes += 1;
+        }
+        sim.pass(100 * MS)?;
+    }
+
+    let mut failed = Vec::new();
+    sim.until("every write has ended", WITHIN_NS, |_| {
+        for (node, results) in results.try_iter() {
+            writes -= 1;
+            let errors = results.into_iter().filter(|result| result.outcome != Outcome::Ok);
+            failed.extend(errors.map(|result| format!("node {node}: {}", result.error)));
+        }
+        writes == 0
+    })?;
+    let Some(last) = failed.last() else { return Ok(()) };
+    let detail =
+        format!("{} writes have failed, the last at {last}; {}", failed.len(), sim.cluster.describe());
+    Err(Violation::new("narrow-links", detail))
 }
 
 fn lose_candidate(sim: &mut Simulation) -> Result<(), Violation> {

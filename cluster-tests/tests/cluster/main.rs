@@ -17,6 +17,7 @@ mod failover;
 mod lost_groups;
 mod manual_placement;
 mod membership;
+mod narrow_links;
 mod nemesis;
 mod outage_expiry;
 mod partial_failures;

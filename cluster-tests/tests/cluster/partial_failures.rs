@@ -189,7 +189,7 @@ fn links_of(node: u64) -> Links {
 }
 
 /// Replaces the previous fault.
-fn inject(cluster: &Cluster, links: Links, conditions: Conditions) -> anyhow::Result<()> {
+pub(crate) fn inject(cluster: &Cluster, links: Links, conditions: Conditions) -> anyhow::Result<()> {
     cluster.network()?.update_faults(|faults| faults.add(0, links, conditions));
     Ok(())
 }
@@ -256,7 +256,7 @@ async fn terms(cluster: &Cluster) -> anyhow::Result<Vec<Option<u64>>> {
 }
 
 /// Returns the Sentinel master that a node reports.
-async fn sentinel_master(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
+pub(crate) async fn sentinel_master(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
     let reply = redis(resp_address(cluster, id)?, &["SENTINEL GET-MASTER-ADDR-BY-NAME quorate"]).await?;
     let Value::Array(parts) = &reply else { anyhow::bail!("no master: {reply:?}") };
     let address: SocketAddr =
@@ -276,7 +276,7 @@ async fn lead_from_sentinel_master(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(master)
 }
 
-async fn assert_doctor_reports(cluster: &Cluster, id: u64, expected: &str) -> anyhow::Result<()> {
+pub(crate) async fn assert_doctor_reports(cluster: &Cluster, id: u64, expected: &str) -> anyhow::Result<()> {
     let (code, report) = quorate(cluster.http(id)?, &["doctor"]).await?;
     ensure!(code != 0 && report.contains(expected), "{code}: no `{expected}` in {report}");
     Ok(())

@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::Cluster;
 use super::clocks::{self, Clocks};
 use super::memory_limit::MemoryLimit;
 use crate::binary;
-use crate::process::Launch;
+use crate::process::{Launch, RunOutput, run};
 
 /// A wrapper command that bind-mounts `file` at `path` in a private mount namespace.
 pub(super) fn bind_mount_wrapper(file: &Path, path: &str) -> Vec<String> {
@@ -39,6 +39,19 @@ impl Cluster {
         let file = self.dir().join(format!("wall-{id}"));
         clocks::step_wall(&file, 0)?;
         Ok(Clocks { boot_ahead_s: None, wall: Some(file) })
+    }
+
+    /// Creates a CA, and a certificate for each node, in the cluster's directory.
+    pub(super) async fn issue_certificates(&self) -> anyhow::Result<()> {
+        let dir = self.dir().display().to_string();
+        let mut arguments = vec![format!("--nodes={}", self.nodes.len()), dir];
+        arguments.extend(self.nodes.values().map(|node| format!("--host={}", node.peer.ip())));
+
+        let arguments: Vec<&str> =
+            ["tls", "init"].into_iter().chain(arguments.iter().map(String::as_str)).collect();
+        let RunOutput { code, stderr, .. } = run(binary::quorate()?, &arguments).await?;
+        ensure!(code == 0, "quorate tls init: {stderr}");
+        Ok(())
     }
 
     pub(super) fn launch(&self, id: u64) -> anyhow::Result<Launch> {
@@ -79,6 +92,14 @@ impl Cluster {
         arguments.extend(pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
         if id <= self.bootstrap_nodes {
             arguments.extend(["--bootstrap-expect".to_owned(), self.bootstrap_nodes.to_string()]);
+        }
+        if self.options.peer_tls {
+            let dir = self.dir().display();
+            arguments.extend([
+                format!("--peer-tls-cert={dir}/node-{id}.pem"),
+                format!("--peer-tls-key={dir}/node-{id}.key"),
+                format!("--peer-tls-ca={dir}/ca.pem"),
+            ]);
         }
         if self.network.is_some() {
             // The addresses are not loopback addresses, but only this test can reach them.

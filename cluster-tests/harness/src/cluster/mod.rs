@@ -164,6 +164,9 @@ impl Cluster {
     }
 
     async fn bootstrap(&mut self) -> anyhow::Result<()> {
+        if self.options.peer_tls {
+            self.issue_certificates().await?;
+        }
         for id in self.ids() {
             self.start(id)?;
         }

@@ -65,6 +65,8 @@ pub struct Options {
     pub storage: Storage,
     /// The network that connects the nodes.
     pub network: NetworkMode,
+    /// Whether the initial nodes use TLS between each other. Clients do not.
+    pub peer_tls: bool,
     /// Whether nodes address each other by host name, resolved through a private hosts file. Needs root.
     pub names: bool,
     /// Whether each node sees a boot id of its own, which changes when it loses power. Needs mount

@@ -18,6 +18,8 @@ use crate::netns::link::{Conditions, Cut};
 const FAILOVER: Duration = Duration::from_millis(2500);
 /// How long a node may take to start, reconnect and catch up after a fault.
 const RECOVERY: Duration = Duration::from_secs(5);
+/// The highest bandwidth of a link that the cluster must route around, in bytes per second.
+const NARROW_BYTES_PER_S: u64 = 50_000;
 
 /// The effects of a round's faults.
 #[derive(Debug)]
@@ -71,7 +73,13 @@ impl FailoverLog {
             }
             Kind::Learner | Kind::Snapshot | Kind::Backup => return,
             // Recorded by `degrade_links`.
-            Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => return,
+            Kind::Partition
+            | Kind::Reset
+            | Kind::Delay
+            | Kind::Loss
+            | Kind::Reorder
+            | Kind::Narrow
+            | Kind::Mtu => return,
         };
         for effect in effects {
             self.add(until_end_of, effect, from_ns);
@@ -114,9 +122,15 @@ impl FailoverLog {
 
 fn network_effects(conditions: Conditions, links: &Links) -> Vec<Effect> {
     let is_cut = conditions.cut != Cut::Open || conditions.blocked_port.is_some();
-    let is_slow = 2 * (conditions.delay + conditions.jitter) > Duration::from_nanos(ROUND_TRIP_SUPPORTED_NS);
-    // The README lists links that lose or reorder packets, or have too little bandwidth, as a limitation.
-    let is_lossy = conditions.loss + conditions.reorder > 0.0 || conditions.bytes_per_s.is_some();
+    let is_slow = 2 * (conditions.delay + conditions.jitter) > Duration::from_nanos(ROUND_TRIP_SUPPORTED_NS)
+        || conditions.packet_bytes_max.is_some()
+        || conditions.bytes_per_s.is_some_and(|rate| rate <= NARROW_BYTES_PER_S);
+
+    // `docs/reference/limitations.md` lists links that lose or reorder packets, and those that are not narrow
+    // but have too little bandwidth for the load.
+    let is_lossy = conditions.loss + conditions.reorder > 0.0
+        || conditions.bytes_per_s.is_some_and(|rate| rate > NARROW_BYTES_PER_S);
+
     let mut effects = BTreeSet::from_iter(is_lossy.then_some(Effect::Delay));
     for &(from, to) in links {
         match (from, to) {
@@ -179,6 +193,12 @@ mod tests {
         assert_eq!(effects(delay(100), (2, 1)), []);
         assert_eq!(effects(delay(101), (2, 1)), [Effect::SlowLink(2, 1)]);
         assert_eq!(effects(Conditions { loss: 0.1, ..delay(0) }, (2, 1)), [Effect::Delay]);
+
+        let rate = |bytes| Conditions { bytes_per_s: Some(bytes), ..delay(0) };
+        let wrong_mtu = Conditions { packet_bytes_max: Some(1400), ..delay(0) };
+        assert_eq!(effects(wrong_mtu, (2, 1)), [Effect::SlowLink(2, 1)]);
+        assert_eq!(effects(rate(5_000), (2, 1)), [Effect::SlowLink(2, 1)]);
+        assert_eq!(effects(rate(150_000), (2, 1)), [Effect::Delay]);
     }
 
     #[test]

@@ -41,9 +41,13 @@ impl Injector<'_> {
             Kind::Pause => self.pause(planned, random).await,
             Kind::Starve => self.starve(number, random).await,
             Kind::Rolling => self.terminate(planned.seed),
-            Kind::Partition | Kind::Reset | Kind::Delay | Kind::Loss | Kind::Reorder | Kind::Narrow => {
-                Ok(Some(self.network(number, planned.kind, random).await?))
-            }
+            Kind::Partition
+            | Kind::Reset
+            | Kind::Delay
+            | Kind::Loss
+            | Kind::Reorder
+            | Kind::Narrow
+            | Kind::Mtu => Ok(Some(self.network(number, planned.kind, random).await?)),
             Kind::SlowDisk | Kind::FullDisk => self.disk(planned.kind, random).await,
             Kind::FailingDisk => self.failing_disk(random).await,
             Kind::Wall => self.wall(random).await,
@@ -257,6 +261,11 @@ fn conditions(kind: Kind, random: &mut StdRng) -> Conditions {
             duplicate: random.random_range(0.0..0.5),
             ..perfect
         },
-        _ => Conditions { bytes_per_s: Some(random.random_range(2_000..200_000)), ..perfect },
+        Kind::Mtu => Conditions { packet_bytes_max: Some(random.random_range(576..=1400)), ..perfect },
+        _ => Conditions {
+            bytes_per_s: Some(random.random_range(2_000..200_000)),
+            favours_small_packets: random.random(),
+            ..perfect
+        },
     }
 }

@@ -80,6 +80,8 @@ pub enum Kind {
     Reorder,
     /// Links have limited bandwidth.
     Narrow,
+    /// Links drop large packets, as with a wrong MTU.
+    Mtu,
     /// A disk's syncs are slow.
     SlowDisk,
     /// A disk is full.

@@ -7,6 +7,8 @@ use rand::Rng;
 
 /// The longest time that a packet may queue on a rate-limited link before it is dropped, as in a router.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(400);
+/// The largest packet that may bypass the queue of a rate-limited link, in bytes.
+const SMALL_PACKET_BYTES: usize = 300;
 /// The extra delay of a reordered packet.
 const REORDER_DELAY: Duration = Duration::from_millis(30);
 
@@ -29,6 +31,11 @@ pub struct Conditions {
     pub cut: Cut,
     /// A TCP port to which a firewall drops all packets. Connections in the other direction still work.
     pub blocked_port: Option<u16>,
+    /// The client's port of one TCP connection, all of whose packets are dropped, as by a firewall that has
+    /// lost its state.
+    pub forgotten_port: Option<u16>,
+    /// The size above which packets are dropped silently, as with a wrong MTU; `None` if all sizes pass.
+    pub packet_bytes_max: Option<usize>,
     /// The base delay of every packet.
     pub delay: Duration,
     /// The maximum additional random delay. It can reorder packets.
@@ -41,6 +48,9 @@ pub struct Conditions {
     pub reorder: f64,
     /// The bandwidth in bytes per second; `None` if unlimited.
     pub bytes_per_s: Option<u64>,
+    /// Whether small packets bypass the queue of `bytes_per_s`, as in a router that favours interactive
+    /// traffic.
+    pub favours_small_packets: bool,
 }
 
 impl Conditions {
@@ -51,19 +61,19 @@ impl Conditions {
 
     /// Combines two sets of conditions, taking the worse of each value.
     pub fn and(self, other: Self) -> Self {
-        let narrower = match (self.bytes_per_s, other.bytes_per_s) {
-            (Some(one), Some(two)) => Some(one.min(two)),
-            (one, two) => one.or(two),
-        };
         Self {
             cut: self.cut.max(other.cut),
             blocked_port: self.blocked_port.max(other.blocked_port),
+            forgotten_port: self.forgotten_port.max(other.forgotten_port),
+            packet_bytes_max: self.packet_bytes_max.into_iter().chain(other.packet_bytes_max).min(),
             delay: self.delay.max(other.delay),
             jitter: self.jitter.max(other.jitter),
             loss: self.loss.max(other.loss),
             duplicate: self.duplicate.max(other.duplicate),
             reorder: self.reorder.max(other.reorder),
-            bytes_per_s: narrower,
+            bytes_per_s: self.bytes_per_s.into_iter().chain(other.bytes_per_s).min(),
+            // Probes then hide the lack of bandwidth, which is the harder case.
+            favours_small_packets: self.favours_small_packets || other.favours_small_packets,
         }
     }
 
@@ -75,7 +85,7 @@ impl Conditions {
             Cut::Reset => return Delivery::Refused,
             Cut::Silent => return Delivery::Lost,
         }
-        if random.random_bool(self.loss) {
+        if self.packet_bytes_max.is_some_and(|max| bytes > max) || random.random_bool(self.loss) {
             return Delivery::Lost;
         }
         let Some(queued) = self.queue(flow, now, bytes) else { return Delivery::Lost };
@@ -88,6 +98,10 @@ impl Conditions {
     /// full.
     fn queue(&self, flow: &mut Flow, now: Duration, bytes: usize) -> Option<Duration> {
         let Some(rate) = self.bytes_per_s else { return Some(Duration::ZERO) };
+        if self.favours_small_packets && bytes <= SMALL_PACKET_BYTES {
+            return Some(Duration::ZERO);
+        }
+
         let wait = flow.free_at.saturating_sub(now);
         if wait > QUEUE_TIME_MAX {
             return None;
@@ -113,6 +127,8 @@ impl fmt::Display for Conditions {
             Cut::Silent => parts.push("cut".to_owned()),
         }
         parts.extend(self.blocked_port.map(|port| format!("port {port} blocked")));
+        parts.extend(self.forgotten_port.map(|port| format!("connection from port {port} forgotten")));
+        parts.extend(self.packet_bytes_max.map(|max| format!("packets above {max} B lost")));
         if !(self.delay + self.jitter).is_zero() {
             parts.push(format!("{} ms + up to {}", self.delay.as_millis(), self.jitter.as_millis()));
         }
@@ -120,6 +136,7 @@ impl fmt::Display for Conditions {
         let shares = shares.into_iter().filter(|(share, _)| *share > 0.0);
         parts.extend(shares.map(|(share, what)| format!("{:.0} % {what}", share * 100.0)));
         parts.extend(self.bytes_per_s.map(|rate| format!("{rate} B/s")));
+        parts.extend(self.favours_small_packets.then(|| "small packets first".to_owned()));
         f.write_str(&parts.join(", "))
     }
 }
@@ -201,6 +218,19 @@ mod tests {
             assert_eq!(*fate, Delivery::Passes { after, again: None });
         }
         assert_eq!(all[7], Delivery::Lost);
+    }
+
+    #[test]
+    fn small_packets_pass_where_large_ones_are_lost() {
+        let wrong_mtu = Conditions { packet_bytes_max: Some(999), ..Conditions::default() };
+        let full_queue =
+            Conditions { bytes_per_s: Some(10), favours_small_packets: true, ..Conditions::default() };
+        for conditions in [wrong_mtu, full_queue] {
+            let mut flow = Flow { free_at: 2 * SECOND };
+            let mut random = StdRng::seed_from_u64(1);
+            let fates = [1000, 100].map(|bytes| conditions.pass(&mut flow, SECOND, bytes, &mut random));
+            assert_eq!(fates, [Delivery::Lost, Delivery::Passes { after: Duration::ZERO, again: None }]);
+        }
     }
 
     #[test]

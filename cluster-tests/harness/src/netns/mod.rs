@@ -1,5 +1,5 @@
 //! Network fault injection with one network namespace per node. Each direction of a link can independently be
-//! cut, delayed, rate-limited, or made to lose, duplicate and reorder packets.
+//! cut, delayed, rate-limited, or made to lose, duplicate and reorder packets, or to drop the large ones.
 //!
 //! Every namespace has one TUN device. A thread of this process acts as the switch between them, because the
 //! kernels on which these tests run have neither `netem` nor `nfnetlink_queue`. Clients have their own
@@ -128,6 +128,26 @@ impl Network {
     /// Returns the command prefix that executes a command in a node's namespace without forking.
     pub fn enter(&self, node: u64) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net=/run/netns/{}", self.name(node)), "--".to_owned()]
+    }
+
+    /// Returns the local port of the connection on which `from` has sent the most bytes to the peer port of
+    /// `to`.
+    ///
+    /// # Errors
+    /// `ss` cannot be run, or there is no such connection.
+    pub fn busiest_connection(&self, from: u64, to: u64) -> anyhow::Result<u16> {
+        let peer = self.listeners(to).peer.to_string();
+        let arguments = ["-N", &self.name(from), "-HOtin", "state", "established", "dst", &peer];
+        let sockets = shell::run("ss", &arguments, "")?;
+
+        // Each line has the two queue lengths, the local address, the remote address and the statistics.
+        let parse = |line: &str| {
+            let local: SocketAddr = line.split_whitespace().nth(2)?.parse().ok()?;
+            let sent = line.split_whitespace().find_map(|field| field.strip_prefix("bytes_acked:"))?;
+            Some((sent.parse::<u64>().ok()?, local.port()))
+        };
+        let busiest = sockets.lines().filter_map(parse).max().map(|(_, port)| port);
+        busiest.with_context(|| format!("node {from} has no connection to node {to}: {sockets}"))
     }
 
     /// Modifies the active network faults.

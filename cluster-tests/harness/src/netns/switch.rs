@@ -22,7 +22,7 @@ use super::link::{Delivery, Flow};
 use super::tcp_reset;
 
 /// The maximum packet size of a device.
-pub(super) const MTU: i32 = 1400;
+pub(super) const MTU: i32 = 1500;
 /// The maximum number of delayed packets in flight. Further ones are dropped.
 const IN_FLIGHT_MAX: usize = 16_384;
 /// Shortest IPv4 packet.
@@ -172,7 +172,9 @@ impl Shared {
         let mut links = self.links();
         let LinkStates { faults, flows, random } = &mut *links;
         let conditions = faults.conditions(from, to);
-        if conditions.blocked_port.is_some() && conditions.blocked_port == tcp_reset::destination_port(packet)
+        if let Some((source, destination)) = tcp_reset::ports(packet)
+            && (conditions.blocked_port == Some(destination)
+                || conditions.forgotten_port.is_some_and(|port| port == source || port == destination))
         {
             return Delivery::Lost;
         }

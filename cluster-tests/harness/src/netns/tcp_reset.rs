@@ -10,10 +10,10 @@ const FLAG_RST: u8 = 0x04;
 const FLAG_ACK: u8 = 0x10;
 const TIME_TO_LIVE: u8 = 64;
 
-/// Returns the destination port of an IPv4 packet, or `None` if it is not a TCP segment.
-pub(super) fn destination_port(packet: &[u8]) -> Option<u16> {
+/// Returns the source and destination ports of an IPv4 packet, or `None` if it is not a TCP segment.
+pub(super) fn ports(packet: &[u8]) -> Option<(u16, u16)> {
     let (_, tcp) = split(packet)?;
-    Some(u16::from_be_bytes([tcp[2], tcp[3]]))
+    Some((u16::from_be_bytes([tcp[0], tcp[1]]), u16::from_be_bytes([tcp[2], tcp[3]])))
 }
 
 /// Builds the reset for an IPv4 packet. Returns `None` if the packet is not a TCP segment, or is itself a

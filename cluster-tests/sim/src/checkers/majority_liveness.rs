@@ -104,7 +104,9 @@ fn check_progress(
         }
     }
     let cluster = &sim.cluster;
-    if leaders(cluster) != before {
+    // A narrow link shows only when data is sent over it, so a leader may lose its role to that at any time.
+    let must_stay = |leader: Option<u64>| leader.is_none_or(|leader| !has_narrow_link(cluster, leader));
+    if before.iter().zip(leaders(cluster)).any(|(&before, now)| before != now && must_stay(before)) {
         return Err(violation(cluster, format!("the leaders {before:?} have changed")));
     }
     let healed_ns = majority.first().map_or(0, |&node| 2 * quorum_round_trip_ns(cluster, node, majority));
@@ -134,6 +136,11 @@ fn nodes_that_must_serve(cluster: &Cluster, voters: &[BTreeSet<u64>], majority: 
             || (is_healthy(machine)
                 && voters.iter().all(|voters| 2 * voters.iter().filter(reaches).count() > voters.len()))
     })
+}
+
+fn has_narrow_link(cluster: &Cluster, node: u64) -> bool {
+    let is_narrow = |from, to| cluster.network.link(from, to).is_narrow();
+    cluster.machines.keys().any(|&other| is_narrow(node, other) || is_narrow(other, node))
 }
 
 /// Returns the round trip without jitter in which a node reaches a majority of `voters`, in ns.

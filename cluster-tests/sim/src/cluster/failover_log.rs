@@ -126,14 +126,14 @@ impl Cluster {
     pub(crate) fn link_effect(&self, from: u64, to: u64) -> Option<Effect> {
         let link = self.network.link(from, to);
         let usual = self.plan.link;
-        if link.cut || link.refuses || link.drops_connects {
+        if link.cut || link.refuses || link.drops_connects || link.packet_bytes_max.is_some() {
             Some(Effect::LinkFailure(from, to))
-        } else if link.loss_ppm > usual.loss_ppm || link.bytes_per_ms < usual.bytes_per_ms {
-            // The README lists lossy and narrow links as a limitation.
+        } else if link.loss_ppm > usual.loss_ppm {
+            // `docs/reference/limitations.md` lists lossy links.
             Some(Effect::Delay)
         } else {
             let is_slow = 2 * (link.latency_ns + link.jitter_ns) > self.plan.round_trip_supported_ns();
-            is_slow.then_some(Effect::SlowLink(from, to))
+            (is_slow || link.is_narrow()).then_some(Effect::SlowLink(from, to))
         }
     }
 }

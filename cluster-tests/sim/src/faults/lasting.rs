@@ -8,14 +8,14 @@ use rand::seq::SliceRandom;
 use super::{Nemesis, Undo};
 use crate::cluster::Cluster;
 use crate::world::clock::{MS, SECOND};
-use crate::world::net::Link;
+use crate::world::net::{Link, NARROW_BYTES_PER_MS};
 
 /// The minimum and maximum one-way latency of a slow link, in ns.
 const SLOW_NS: (u64, u64) = (190 * MS, 350 * MS);
 
 impl Nemesis {
     /// Picks a majority of each of these voter sets, and heals its nodes and the links between them. All
-    /// other faults remain, and further links are cut or delayed. Returns that majority.
+    /// other faults remain, and further links are cut, delayed or made narrow. Returns that majority.
     pub(crate) fn heal_only_a_majority(
         &mut self,
         cluster: &mut Cluster,
@@ -86,7 +86,7 @@ impl Nemesis {
         let cut = Link { cut: true, ..good };
         let firewall = Link { drops_connects: true, ..good };
         let slow = Link { latency_ns: self.random.random_range(SLOW_NS.0..=SLOW_NS.1), ..good };
-        let links = match self.random.random_range(0..10) {
+        let links = match self.random.random_range(0..13) {
             0 => return [None; 2],
             1 | 2 => [good; 2],
             3 => [cut; 2],
@@ -94,6 +94,9 @@ impl Nemesis {
             5 => [good, cut],
             6 => [firewall, good],
             7 => [good, firewall],
+            8 => [self.with_wrong_mtu(good), good],
+            9 => [self.with_wrong_mtu(good); 2],
+            10 => [Link { bytes_per_ms: NARROW_BYTES_PER_MS, ..good }; 2],
             _ => [slow; 2],
         };
         links.map(Some)

@@ -186,7 +186,8 @@ impl Nemesis {
             | Fault::Bridge
             | Fault::Ring
             | Fault::SlowLink
-            | Fault::ThinLink => self.cut(fault, cluster, number, duration_ns),
+            | Fault::ThinLink
+            | Fault::LargePacketLoss => self.cut(fault, cluster, number, duration_ns),
             Fault::ClientLinks => {
                 cluster.unreachable.push(number);
                 self.schedule(cluster, duration_ns, Undo::Reach(number));

@@ -1,4 +1,4 @@
-//! Network faults in the simulator: partitions of various shapes, and slow or throttled links.
+//! Network faults in the simulator: partitions of various shapes, and slow or narrow links.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -7,7 +7,7 @@ use super::Nemesis;
 use crate::cluster::Cluster;
 use crate::plan::Fault;
 use crate::world::clock::MS;
-use crate::world::net::Link;
+use crate::world::net::{Link, NARROW_BYTES_PER_MS};
 
 impl Nemesis {
     pub(super) fn cut(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, duration_ns: u64) {
@@ -23,7 +23,10 @@ impl Nemesis {
             }
             Fault::OneWay => (self.one_way(&all, number), cut),
             Fault::SlowLink => (self.some_of(&all, number), self.slow(usual)),
-            Fault::ThinLink => (self.some_of(&all, number), Link { bytes_per_ms: 5, ..usual }),
+            Fault::ThinLink => {
+                (self.some_of(&all, number), Link { bytes_per_ms: NARROW_BYTES_PER_MS, ..usual })
+            }
+            Fault::LargePacketLoss => (self.some_of(&all, number), self.with_wrong_mtu(usual)),
             Fault::Ring => {
                 (links_except(&all, |a, b| a.abs_diff(b) == 1 || a.abs_diff(b) == all.len() - 1), cut)
             }
@@ -56,6 +59,11 @@ impl Nemesis {
         let mut links = links_of(all, number);
         links.retain(|_| self.random.random_bool(0.6));
         links
+    }
+
+    /// Most clients write small values, so the limit is often the smallest that IPv4 allows.
+    pub(super) fn with_wrong_mtu(&mut self, usual: Link) -> Link {
+        Link { packet_bytes_max: Some(if self.random.random_bool(0.5) { 576 } else { 1400 }), ..usual }
     }
 
     fn slow(&mut self, usual: Link) -> Link {

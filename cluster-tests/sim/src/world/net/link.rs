@@ -9,6 +9,8 @@ use crate::world::clock::MS;
 
 /// The default bandwidth: about 1 Gbit/s, as within a data centre.
 const BYTES_PER_MS: u64 = 125_000;
+/// The bandwidth of a narrow link: 5 kB/s.
+pub(crate) const NARROW_BYTES_PER_MS: u64 = 5;
 /// The maximum retransmission delay: Linux's minimum retransmission timeout.
 const RETRANSMIT_NS: u64 = 200 * MS;
 
@@ -21,6 +23,9 @@ pub struct Link {
     pub refuses: bool,
     /// A firewall drops the connections that the sender opens, but not those that it accepts.
     pub drops_connects: bool,
+    /// The size above which packets are dropped, as with a wrong MTU. TCP retransmits a larger segment in
+    /// vain, so it blocks its direction of the connection until the link heals.
+    pub packet_bytes_max: Option<usize>,
     /// The minimum latency, in ns.
     pub latency_ns: u64,
     /// The maximum additional latency, in ns.
@@ -37,6 +42,7 @@ impl Default for Link {
             cut: false,
             refuses: false,
             drops_connects: false,
+            packet_bytes_max: None,
             latency_ns: MS / 4,
             jitter_ns: MS / 4,
             bytes_per_ms: BYTES_PER_MS,
@@ -46,6 +52,11 @@ impl Default for Link {
 }
 
 impl Link {
+    /// Returns whether the link carries probes but not data. A cluster notices that only when it sends data.
+    pub(crate) fn is_narrow(&self) -> bool {
+        self.packet_bytes_max.is_some() || self.bytes_per_ms <= NARROW_BYTES_PER_MS
+    }
+
     /// Samples a segment's delay after its last byte was sent.
     pub(super) fn delay_ns(&self, random: &mut StdRng) -> u64 {
         let jitter = random.random_range(0..=self.jitter_ns);

@@ -1,8 +1,8 @@
 //! The simulated network: TCP-like connections between machines, and their failure modes.
 //!
 //! It simulates latency, jitter, bandwidth, loss (as the delay it causes), one-way and two-way partitions,
-//! resets, refused connections, and peers that vanish silently. It does not simulate individual packets,
-//! since TCP hides their loss, duplication and reordering.
+//! links that drop only large packets, resets, refused connections, and peers that vanish silently. It does
+//! not simulate individual packets, since TCP hides their loss, duplication and reordering.
 //!
 //! Machine N listens on one port at `10.0.0.N`. The network's behaviour depends only on the seed and the
 //! order of calls, and only [`SimNetwork::advance`] delivers data.
@@ -23,6 +23,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 pub use self::link::Link;
+pub(crate) use self::link::NARROW_BYTES_PER_MS;
 pub use self::node::NodeNet;
 use self::state::{Close, Listening, State};
 use self::stream::Connecting;

@@ -103,11 +103,25 @@ impl Pipe {
         }
     }
 
-    /// The next segment that has arrived by `now_ns`.
-    pub(super) fn arrived(&mut self, now_ns: u64) -> Option<Segment> {
-        if now_ns < self.resume_ns || self.in_flight.front().is_none_or(|(at, _)| *at > now_ns) {
+    /// The next segment that has arrived by `now_ns`, over a link that drops those above `bytes_max`.
+    pub(super) fn arrived(&mut self, now_ns: u64, bytes_max: Option<usize>) -> Option<Segment> {
+        let (arrives_ns, next) = self.in_flight.front()?;
+        if now_ns < self.resume_ns || *arrives_ns > now_ns {
             return None;
         }
+
+        if matches!((next, bytes_max), (Segment::Bytes(bytes), Some(max)) if bytes.len() > max) {
+            // A reset is the only segment that does not wait for the data before it.
+            let is_reset =
+                |(at, segment): &(u64, Segment)| *at <= now_ns && matches!(segment, Segment::Reset);
+            if !self.in_flight.iter().any(is_reset) {
+                return None;
+            }
+            self.in_flight.clear();
+            self.in_flight_bytes = 0;
+            return Some(Segment::Reset);
+        }
+
         let (_, segment) = self.in_flight.pop_front()?;
         if let Segment::Bytes(bytes) = &segment {
             self.in_flight_bytes -= bytes.len();

@@ -127,11 +127,12 @@ impl State {
         let Some(pipes) = self.connections.get_mut(&connection) else { return };
         let from = pipes[side].from;
         let to = pipes[side].to;
-        if self.links.get(from, to).cut || self.powered_off.contains(&to) {
+        let link = self.links.get(from, to);
+        if link.cut || self.powered_off.contains(&to) {
             return;
         }
         let mut unwanted = false;
-        while let Some(segment) = pipes[side].arrived(self.now_ns) {
+        while let Some(segment) = pipes[side].arrived(self.now_ns, link.packet_bytes_max) {
             self.trace.add(connection * 2 + side as u64);
             match &segment {
                 Segment::Bytes(bytes) => self.trace.bytes(bytes),
@@ -150,9 +151,11 @@ impl State {
         }
     }
 
-    /// Changes a link's conditions. If it was cut, delivery resumes at the next retransmission.
+    /// Changes a link's conditions. If it dropped packets, delivery resumes at the next retransmission.
     pub(super) fn set_link(&mut self, from: u64, to: u64, link: Link) {
-        let again = self.links.get(from, to).cut && !link.cut;
+        let before = self.links.get(from, to);
+        let again = (before.cut && !link.cut)
+            || (before.packet_bytes_max.is_some() && link.packet_bytes_max.is_none());
         self.links.set(from, to, link);
         if link.refuses || link.drops_connects {
             let between = |pipes: &&mut [Pipe; 2]| {

@@ -95,6 +95,27 @@ fn bytes_arrive_in_order_and_after_the_latency() {
 }
 
 #[test]
+fn large_segment_blocks_only_its_connection_until_the_link_heals() {
+    let mut fixture = Fixture::new();
+    let (near, far) = fixture.connected();
+    let (other_near, other_far) = fixture.connected();
+    fixture.network.set_link(1, 2, Link { packet_bytes_max: Some(4), ..Link::default() });
+
+    let near = fixture.write(near, b"large");
+    fixture.advance(1);
+    let (_, near) = taken(&near).unwrap();
+    let _writes = [fixture.write(near, b"tiny"), fixture.write(other_near, b"tiny")];
+    let (read, other_read) = (fixture.read(far), fixture.read(other_far));
+    fixture.advance(1000);
+    assert!(taken(&read).is_none(), "a small segment has overtaken the large one");
+    assert_eq!(taken(&other_read).unwrap().0.unwrap(), b"tiny");
+
+    fixture.network.set_link(1, 2, Link::default());
+    fixture.advance(210);
+    assert_eq!(taken(&read).unwrap().0.unwrap(), b"largetiny");
+}
+
+#[test]
 fn cut_link_delays_only_its_direction() {
     let mut fixture = Fixture::new();
     let (near, far) = fixture.connected();
