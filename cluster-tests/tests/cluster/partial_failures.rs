@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use futures_util::future::{join, try_join_all};
 use quorate_harness::cluster::{Cluster, Options};
+use quorate_harness::nemesis::readiness;
 use quorate_harness::netns::conditions::Links;
 use quorate_harness::netns::link::{Conditions, Cut};
 use quorate_harness::netns::partition::pairs;
@@ -138,6 +139,20 @@ async fn five_nodes_serve_although_each_reaches_only_its_neighbours() -> anyhow:
         let cut = pairs(&[1, 2, 3, 4, 5]).filter(|(from, to)| [2, 3].contains(&from.abs_diff(*to)));
         inject(cluster, cut.collect(), Conditions::cut(Cut::Silent))?;
         adapts(cluster, "a ring").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, /dev/net/tun and ip"]
+async fn node_that_serves_fewer_groups_than_its_neighbour_is_unready() -> anyhow::Result<()> {
+    with_network(5, Options::default(), async |cluster| {
+        // Node 5 will reach only node 2, which will need a relay to reach node 1.
+        for (group, leader) in [(1, 1), (2, 2), (3, 3)] {
+            admin::transfer_leader(cluster.http(leader)?, group, leader).await?;
+        }
+        assert_eq!(readiness::check_partial_partition(cluster).await?, [5]);
+        cluster.ready().await
     })
     .await
 }

@@ -17,6 +17,7 @@ mod near_cache;
 mod node_replacement;
 pub mod plan;
 mod readers;
+pub mod readiness;
 pub mod results;
 mod round;
 mod scheduler;

@@ -15,7 +15,7 @@ use super::readers::Readers;
 use super::results::{Finding, RoundRecord};
 use super::scheduler::Injector;
 use super::watchers::Watchers;
-use super::{NemesisOptions, fault_log};
+use super::{NemesisOptions, fault_log, readiness};
 use crate::cluster::{Cluster, NetworkMode, Options, Storage, with_cluster};
 use crate::crash::vote_monitor::VoteMonitor;
 use crate::list_txn_workload::{self, ListClients};
@@ -212,6 +212,9 @@ pub(super) async fn run_and_check(
     if checks.mismatches_total > 0 {
         entry.finding = Finding::Violation;
         bail!("the consistency check has raised an alarm: {checks:?}");
+    }
+    if plan.profile == Profile::Stress {
+        readiness::check_partial_partition(cluster).await?;
     }
     watch.verdict().inspect_err(|_| entry.finding = Finding::Violation)
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use quorate_checker::history::{Consistency, Input, Outcome};
 
-use crate::checkers::liveness;
+use crate::checkers::{liveness, readiness};
 use crate::cluster::Cluster;
 use crate::cluster::machine::Machine;
 use crate::outcome::Violation;
@@ -29,7 +29,7 @@ const IDLE_NS: u64 = 1200 * MS;
 const LEADER_ROUND_TRIP_MAX_NS: u64 = 350 * MS;
 
 /// Requires that after [`ADAPTED_WITHIN_NS`], every node that reaches a majority reads and writes in every
-/// group without an error, and that no leader is slow or changes.
+/// group without an error, and that no leader is slow or changes. Then checks the nodes' readiness.
 pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     let Some(voters) = stable_voters(&sim.cluster) else { return Ok(()) };
     let majority = sim.nemesis.heal_only_a_majority(&mut sim.cluster, &voters);
@@ -41,7 +41,7 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
         sim.pass(ADAPTED_WITHIN_NS)?;
         let checked = check_progress(sim, &voters, &majority);
         if process_starts(&sim.cluster) == before
-            || checked.as_ref().is_err_and(|violation| violation.kind != KIND)
+            || checked.as_ref().is_err_and(|violation| ![KIND, readiness::KIND].contains(&&*violation.kind))
         {
             return checked;
         }
@@ -119,7 +119,8 @@ fn check_progress(
             ));
         }
     }
-    Ok(())
+
+    readiness::check(sim, &nodes)
 }
 
 /// Returns the running nodes whose good links into `majority` reach a majority of each voter set.

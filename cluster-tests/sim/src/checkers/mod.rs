@@ -4,3 +4,4 @@ pub(crate) mod group_liveness;
 pub(crate) mod history;
 pub(crate) mod liveness;
 pub(crate) mod majority_liveness;
+pub(crate) mod readiness;

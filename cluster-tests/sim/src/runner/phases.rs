@@ -3,7 +3,7 @@
 
 use quorate_checker::failover::Coverage;
 
-use crate::checkers::{group_liveness, history, liveness, majority_liveness};
+use crate::checkers::{group_liveness, history, liveness, majority_liveness, readiness};
 use crate::outcome::Violation;
 use crate::regressions;
 use crate::simulation::Simulation;
@@ -48,6 +48,7 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     transactions::read_large_lists(sim)?;
     liveness::check_deadline(sim, node)?;
     group_liveness::check(sim)?;
+    readiness::check_partial_partition(sim)?;
     history::check(&sim.cluster.history, &sim.cluster.plan)?;
     sim.check_histories()?;
     // A bug that damages chunks also fails large writes. The history describes it better, so it is

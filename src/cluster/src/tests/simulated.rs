@@ -107,10 +107,15 @@ impl Simulated {
     }
 
     /// Enters the node's world and runtime first, because tokio uses the real clock outside.
-    fn is_ready(&self) -> bool {
+    fn failing_checks(&self) -> Vec<String> {
         let _here = enter(self.world.clone());
         let _clock = self.runtime.enter();
-        self.node.status().ready().ready
+        let failing = self.node.status().ready().checks.into_iter().filter(|check| !check.ok);
+        failing.map(|check| format!("{}: {}", check.name, check.detail)).collect()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.failing_checks().is_empty()
     }
 
     /// Simulates a power loss and returns what is left on disk.
@@ -179,7 +184,9 @@ impl Cluster {
             }
             self.step();
         }
-        panic!("the condition was never met");
+
+        let failing: Vec<_> = self.nodes.iter().map(Simulated::failing_checks).collect();
+        panic!("the condition was never met; the nodes fail these readiness checks: {failing:?}");
     }
 
     fn step(&mut self) {

@@ -1,0 +1,142 @@
+//! Checks the readiness rule in both directions (`docs/design/recovery.md`): a node that serves less than a
+//! neighbour is unready, and a node that serves everything stays in service.
+//!
+//! Reads show what a node serves, so the check does not depend on the nodes' own reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_checker::history::{Consistency, Input, Outcome};
+use rand::seq::SliceRandom;
+
+use crate::checkers::liveness;
+use crate::checkers::majority_liveness::{process_starts, stable_voters};
+use crate::cluster::Cluster;
+use crate::cluster::machine::Machine;
+use crate::outcome::Violation;
+use crate::simulation::Simulation;
+use crate::workloads::keys::operation_generator;
+use crate::world::clock::SECOND;
+use crate::world::net::Link;
+
+/// The kind of this check's violations.
+pub(crate) const KIND: &str = "readiness";
+/// The request timeout, and the time to notice a failure, in ns.
+const UNREADY_AFTER_NS: u64 = 7 * SECOND;
+
+/// What a client sees of one node.
+struct Observation {
+    /// The errors of the reads that have failed.
+    errors: Vec<String>,
+    failing_checks: Vec<String>,
+}
+
+/// Cuts links of a healed cluster so that one node has a single neighbour, which itself needs a relay to
+/// reach a leader. No route has two relays, so that node cannot serve the leader's group.
+pub(crate) fn check_partial_partition(sim: &mut Simulation) -> Result<(), Violation> {
+    let cluster = &sim.cluster;
+    let mut nodes = cluster.numbers(Machine::is_running);
+    if nodes.len() < 4 || stable_voters(cluster).is_none() {
+        return Ok(());
+    }
+
+    // If the neighbour leads another group, the node still serves that one.
+    let leaders: BTreeSet<u64> =
+        (1..=cluster.plan.groups).filter_map(|group| cluster.leader_of(group)).collect();
+    nodes.shuffle(&mut cluster.seed.stream("partial partition"));
+    nodes.sort_by_key(|node| !leaders.contains(node));
+    let (leader, neighbour, remote) = (nodes[0], nodes[1], nodes[nodes.len() - 1]);
+    let mut cuts = vec![(leader, neighbour)];
+    cuts.extend(nodes.iter().filter(|node| ![neighbour, remote].contains(node)).map(|&node| (remote, node)));
+
+    set_links(cluster, &cuts, Link { cut: true, ..cluster.plan.link });
+    sim.cluster.trace.event(format!("the links {cuts:?} are cut"));
+
+    let before = process_starts(&sim.cluster);
+    sim.pass(UNREADY_AFTER_NS)?;
+    match check(sim, &nodes) {
+        // A disk error that was injected earlier has stopped a node.
+        Err(violation) if violation.kind == KIND && process_starts(&sim.cluster) != before => {}
+        checked => checked?,
+    }
+
+    set_links(&sim.cluster, &cuts, sim.cluster.plan.link);
+    for machine in sim.cluster.machines.values_mut() {
+        machine.start();
+    }
+    sim.until("every node runs again", liveness::WITHIN_NS, Cluster::all_started)?;
+    sim.until("every node can serve again", liveness::WITHIN_NS, Cluster::all_ready)
+}
+
+fn set_links(cluster: &Cluster, pairs: &[(u64, u64)], link: Link) {
+    for &(one, other) in pairs {
+        cluster.network.set_link(one, other, link);
+        cluster.network.set_link(other, one, link);
+    }
+}
+
+/// Checks the rule while the faults do not change. `trusted` are nodes that need no narrow link, so that a
+/// successful read proves that they serve its group.
+pub(crate) fn check(sim: &mut Simulation, trusted: &[u64]) -> Result<(), Violation> {
+    let first = observe(sim)?;
+    if find_problem(&sim.cluster, &first, trusted).is_none() {
+        return Ok(());
+    }
+
+    // The rule gives a node a request timeout, so only a problem that lasts is a violation.
+    sim.pass(UNREADY_AFTER_NS)?;
+    let second = observe(sim)?;
+    match find_problem(&sim.cluster, &second, trusted) {
+        Some(problem) => Err(Violation::new(KIND, format!("{problem}; {}", sim.cluster.describe()))),
+        None => Ok(()),
+    }
+}
+
+/// Reads keys of all groups at every node that runs on a working disk.
+fn observe(sim: &mut Simulation) -> Result<BTreeMap<u64, Observation>, Violation> {
+    let sync_ns = sim.cluster.plan.sync_ns;
+    let nodes = sim.cluster.numbers(|machine| {
+        machine.is_running() && machine.node().is_some() && !machine.has_disk_fault(sync_ns)
+    });
+    let names = operation_generator::for_each_group(sim.cluster.plan.groups);
+    let results = liveness::execute_at(sim, &nodes, &names, &Input::Get(Consistency::Linearizable))?;
+
+    let mut observations = BTreeMap::new();
+    for node in nodes {
+        let Some(failing_checks) = sim.cluster.machines[&node].failing_checks() else { continue };
+        let failed = results.iter().filter(|(at, result)| *at == node && result.outcome != Outcome::Ok);
+        let errors = failed.map(|(_, result)| result.error.clone()).collect();
+        observations.insert(node, Observation { errors, failing_checks });
+    }
+    Ok(observations)
+}
+
+fn find_problem(cluster: &Cluster, seen: &BTreeMap<u64, Observation>, trusted: &[u64]) -> Option<String> {
+    let mut serving = Vec::new();
+    let mut ready = Vec::new();
+    for (&node, Observation { errors, failing_checks }) in seen {
+        if !trusted.contains(&node) || !errors.is_empty() {
+            continue;
+        }
+        if let Some(check) = failing_checks.iter().find(|check| check.starts_with("leaders")) {
+            return Some(format!("node {node} serves every group, but is not ready: {check}"));
+        }
+        serving.push(node);
+        ready.extend(failing_checks.is_empty().then_some(node));
+    }
+    if ready.is_empty() && !serving.is_empty() {
+        return Some(format!("the nodes {serving:?} serve every group, but none of them is ready"));
+    }
+
+    for (&node, Observation { errors, failing_checks }) in seen {
+        let is_neighbour =
+            |&&peer: &&u64| cluster.link_effect(node, peer).or(cluster.link_effect(peer, node)).is_none();
+        let (Some(error), Some(peer)) = (errors.first(), ready.iter().find(is_neighbour)) else { continue };
+        if failing_checks.is_empty() {
+            return Some(format!("node {node} is ready, but fails a read that node {peer} serves: {error}"));
+        }
+        if let Some(error) = errors.iter().find(|error| error.contains("lost its quorum")) {
+            return Some(format!("node {peer} serves every group, but node {node} reports: {error}"));
+        }
+    }
+    None
+}
