@@ -14,7 +14,8 @@ use tokio::sync::mpsc;
 use super::{Net, SimulatedListener, SimulatedNet, SimulatedStream};
 
 const PIPE_BYTES: usize = 64 << 10;
-const BACKLOG_MAX: usize = 16;
+/// Every peer of a large cluster may connect in the same instant.
+const BACKLOG_MAX: usize = 1024;
 
 /// The listeners of a simulated network by address. Clones are the same network.
 #[derive(Debug, Clone, Default)]
