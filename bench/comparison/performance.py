@@ -17,10 +17,11 @@ def measure(machines, clients, system, workloads):
     system.start()
     clients.fill(system)
     detector = PauseDetector(machines)
-    for name in workloads:
-        if WORKLOADS[name].supports(system):
+    for name, workload in WORKLOADS.items():
+        if name in workloads and workload.supports(system):
             try:
-                yield name, measure_workload(clients, system, WORKLOADS[name], detector)
+                workload.prepare(clients, system)
+                yield name, measure_workload(clients, system, workload, detector)
             except Failure as failure:
                 yield name, {"failure": str(failure)}
 

@@ -26,12 +26,14 @@ class Configuration:
     binary: str
     flags: list
     program: str
+    # Whether only the latency is measured, and neither throughput nor failover.
+    latency_only: bool = False
 
 
 class System:
     # The protocols of quorate-bench for the ordinary workloads, for the one over HTTP, and for routing by slot.
     protocol, http_protocol, cluster_protocol = "resp", None, None
-    waitaof = False
+    waitaof = latency_only = False
     # Whether Quorate's own clients can discover the nodes.
     has_discovery = False
 
@@ -52,6 +54,14 @@ class System:
             return json.loads(reply)
         except ValueError:
             raise Failure(f"unexpected reply to {command[0]}: {reply.strip()[:200]}") from None
+
+    def info(self, server, *command):
+        """Returns a reply in the format of INFO, which valkey-cli does not convert to JSON."""
+        return self.machines.servers[server].run("valkey-cli", "-h", self.hosts[server], "-p", self.port, *command)
+
+    def flush(self):
+        # By default, Valkey frees the memory later, and would meanwhile refuse writes under a low limit.
+        self.query(0, "FLUSHALL", "SYNC")
 
     def wait_until(self, description, condition):
         return wait_until(f"{description} of {self.name}", condition, self.servers)
@@ -93,6 +103,12 @@ class System:
         return self.hosts.index(self.wait_until("the primary", self.primary))
 
 
+def sum_of_groups(metrics, name):
+    """Sums over Quorate's groups the value of the replica that is furthest ahead."""
+    series = re.findall(rf"^{name}(\{{.*\}}) (\S+)$", metrics, re.MULTILINE)
+    return sum(dict(sorted((labels, float(value)) for labels, value in series)).values())
+
+
 class Quorate(System):
     http_protocol, cluster_protocol = "http", "resp-cluster"
     has_discovery = True
@@ -101,7 +117,7 @@ class Quorate(System):
 
     def __init__(self, machines, configuration):
         super().__init__(machines, configuration.name, self.RESP_PORT, configuration.nodes)
-        self.configuration = configuration
+        self.configuration, self.latency_only = configuration, configuration.latency_only
 
     def start(self):
         seeds = ",".join(f"{host}:{self.PEER_PORT}" for host in self.hosts)
@@ -130,18 +146,22 @@ class Quorate(System):
     def set_default_ttl(self, ttl_ms):
         self.cli("namespace", "set", "default", "--default-ttl", f"{ttl_ms}ms")
 
+    def limit_memory(self, limit_bytes):
+        """Sets the limit of every node. The default policy evicts keys that have a TTL."""
+        self.query(0, "CONFIG", "SET", "maxmemory", limit_bytes)
+
+    def metrics(self):
+        return "\n".join(self.machines.client.call("http", f"http://{node}/metrics") for node in self.endpoints("http"))
+
+    def evicted_keys(self):
+        return sum_of_groups(self.metrics(), "quorate_evicted_total")
+
     def counters(self):
-        text = "\n".join(self.machines.client.call("http", f"http://{node}/metrics") for node in self.endpoints("http"))
-
-        def total(name):
-            """Sums over the groups the value of the replica that is furthest ahead."""
-            series = re.findall(rf"^{name}(\{{.*\}}) (\S+)$", text, re.MULTILINE)
-            return sum(dict(sorted((labels, float(value)) for labels, value in series)).values())
-
+        text = self.metrics()
         return {
             "frames": sum(map(float, re.findall(r"^quorate_peer_frames_out_total (\S+)$", text, re.MULTILINE))),
-            "entries": total("quorate_group_applied_index"),
-            "expired": total("quorate_expired_total"),
+            "entries": sum_of_groups(text, "quorate_group_applied_index"),
+            "expired": sum_of_groups(text, "quorate_expired_total"),
         }
 
     def replicated(self):
@@ -193,10 +213,18 @@ class Etcd(System):
             self.servers.append(machine.start_server("etcd", *command.split()))
         self.wait_until("the start", lambda: all(leader for leader, _ in self.leadership()))
 
-    def leadership(self):
+    def statuses(self):
         urls = [f"http://{host}:{self.port}/v3/maintenance/status" for host in self.hosts]
-        statuses = [json.loads(self.machines.client.call("http", url, "{}")) for url in urls]
-        return [(status.get("leader"), status["raftTerm"]) for status in statuses]
+        return [json.loads(self.machines.client.call("http", url, "{}")) for url in urls]
+
+    def leadership(self):
+        return [(status.get("leader"), status["raftTerm"]) for status in self.statuses()]
+
+    def leader_host(self):
+        for host, status in zip(self.hosts, self.statuses()):
+            if status.get("leader") == status["header"]["member_id"]:
+                return host
+        raise Failure(f"{self.name} has no leader")
 
 
 class Valkey(System):
@@ -221,6 +249,13 @@ class Valkey(System):
         expected = ["slave", self.hosts[primary], self.port, "connected"]
         replicas = (server for server in range(len(self.servers)) if server != primary)
         return all(self.query(server, "ROLE")[:4] == expected for server in replicas)
+
+    def limit_memory(self, limit_bytes):
+        """Sets the limit of the primary, whose evictions the replicas follow. The default policy evicts nothing."""
+        self.query(0, "CONFIG", "SET", "maxmemory", limit_bytes, "maxmemory-policy", "allkeys-lru")
+
+    def evicted_keys(self):
+        return int(re.search(r"evicted_keys:(\d+)", self.info(0, "INFO", "stats"))[1])
 
     def leadership(self):
         return None
@@ -299,10 +334,6 @@ class ValkeyCluster(System):
         for server in range(self.shards, len(self.hosts)):
             primary = self.query(server % self.shards, "CLUSTER", "MYID")
             self.wait_until("a replica", lambda: self.query(server, "CLUSTER", "REPLICATE", primary))
-
-    def info(self, server, *command):
-        """Returns a reply in the format of INFO, which valkey-cli does not convert to JSON."""
-        return self.machines.servers[server].run("valkey-cli", "-h", self.hosts[server], "-p", self.port, *command)
 
     def ready(self, server):
         replicates = server < self.shards or self.query(server, "ROLE")[3] == "connected"

@@ -6,7 +6,7 @@ from statistics import median
 
 from . import pauses, scaling
 from .failover import FAULTS, WRITES_PER_SECOND
-from .workloads import CONNECTIONS, THROUGHPUT
+from .workloads import CACHE, CONNECTIONS, THROUGHPUT
 
 PAUSE_MARK = "†"
 
@@ -39,21 +39,31 @@ def throughput_rows(metric):
     return [Row(workload.title, name, metric) for name, workload in THROUGHPUT.items()]
 
 
+def cache_rows(metric):
+    baseline = "new-keys" if metric == "per_second" else None
+    return [Row(workload.title, name, metric, baseline) for name, workload in CACHE.items()]
+
+
+def latency_rows(workload):
+    return [
+        Row(f"{title}, {percentile}", workload, f"{kind}_{percentile}_ms")
+        for kind, title in (("set", "Write"), ("get", "Read"))
+        for percentile in pauses.QUANTILES
+    ]
+
+
 def fault_rows(metric):
     return [Row(title, name, metric) for name, title in FAULTS.items()]
 
 
 RATES = Table("Requests per second", throughput_rows("per_second"), ",.0f")
 CPU = Table("CPU time per request in µs, summed over all servers", throughput_rows("cpu_us"), ".0f")
-LATENCIES = Table(
-    "Latency in ms, with half writes at a fixed rate",
-    [
-        Row(f"{title}, {percentile}", "latency", f"{kind}_{percentile}_ms")
-        for kind, title in (("set", "Write"), ("get", "Read"))
-        for percentile in pauses.QUANTILES
-    ],
-    ".2f",
+CACHE_RATES = Table(
+    "Pipelined new keys per second, and as a share of the rate with free memory", cache_rows("per_second"), ",.0f"
 )
+CACHE_CPU = Table("CPU time per new key in µs, summed over all servers", cache_rows("cpu_us"), ".1f")
+LATENCIES = Table("Latency in ms, with half writes at a fixed rate", latency_rows("latency"), ".2f")
+ONE_CLIENT = Table("Latency in ms of one client at a leader, with half writes", latency_rows("one-client"), ".2f")
 PAUSES = Table("Failover: longest pause in seconds", fault_rows("pause_s"), ".2f")
 ERRORS = Table(f"Failover: failed writes, at {WRITES_PER_SECOND} writes per second", fault_rows("errors"), ",.0f")
 # A median would hide a loss that occurs in few trials.
@@ -63,7 +73,7 @@ WAITS = Table("Failover: longest wait of one write in seconds, in the worst tria
 HEDGES = Table(
     "Failover: % of writes hedged before the fault, in the worst trial", fault_rows("hedged_percent"), ".2f", max
 )
-TABLES = [RATES, LATENCIES, CPU, PAUSES, WAITS, ERRORS, LOST, HEDGES]
+TABLES = [RATES, CACHE_RATES, LATENCIES, ONE_CLIENT, CPU, CACHE_CPU, PAUSES, WAITS, ERRORS, LOST, HEDGES]
 
 
 def scaling_rows(record, title, workload, metric):

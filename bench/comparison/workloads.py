@@ -16,6 +16,11 @@ MGET, MSET = ["MGET", *[KEY] * 10], ["MSET", *[KEY, "__data__"] * 10]
 # A rate limiter with a fixed window.
 LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
 SCRIPT = ["EVAL", LIMITER, 1, "rate__rand_int__"]
+# Keys are chosen from so many that almost every one is new. None expires during a run.
+NEW_KEYS, NEW_KEY = 1_000_000_000, ["SET", KEY, "__data__", "EX", 3600]
+FULL_CACHE_BYTES = 32 << 20
+# A cache counts as full if it evicts this many keys for each new one.
+FULL_CACHE_EVICTED_MIN = 0.8
 # A client fails if it exceeds its duration by this much.
 OVERRUN_S_MAX = 15
 WARMUP_S = 0.25
@@ -34,14 +39,15 @@ class Clients:
     rate: int
     warmup_s: float = WARMUP_S
 
-    def load(self, system, protocol, options, duration_s, timeout_s=OVERRUN_S_MAX, expiring=False):
-        """Runs quorate-bench against all endpoints, and returns its results by operation: `get`, `set` and `all`.
+    def load(self, system, protocol, options, duration_s, timeout_s=OVERRUN_S_MAX, expiring=False, endpoints=None):
+        """Runs quorate-bench, and returns its results by operation: `get`, `set` and `all`.
 
+        The connections are spread over the `endpoints`, by default all of the system's.
         If keys are `expiring`, a miss counts towards the throughput of `all`, but has no latency.
         """
         command = ["quorate-bench", "load", protocol, "--json", "-", "--keys", self.keys, "--value-size", VALUE_BYTES]
         command += ["--warmup", f"{self.warmup_s * 1000:.0f}ms", "--duration", f"{duration_s * 1000:.0f}ms", *options]
-        command += [f"--endpoint={endpoint}" for endpoint in system.endpoints(protocol)]
+        command += [f"--endpoint={endpoint}" for endpoint in endpoints or system.endpoints(protocol)]
         command += ["--waitaof"] if system.waitaof else []
         run = json.loads(self.machine.start("load", *command).finish(duration_s + timeout_s))["runs"][0]
         misses = run["errors"] if expiring and run["error_samples"] == [MISS] else 0
@@ -67,10 +73,12 @@ class Clients:
     def latency(self, system):
         options = ["--no-fill", "--connections", CONNECTIONS, "--rate", self.rate, "--read-ratio", 0.5]
         # The percentiles of the tail need more requests than a throughput does.
-        rows = self.load(system, system.protocol, options, 4 * self.duration_s)
-        if "set" not in rows or "get" not in rows:
-            raise Failure("too few requests for a latency; raise --rate or --duration")
-        return {f"{kind}_{p}_ms": rows[kind][f"{p}_us"] / 1000 for kind in ("set", "get") for p in ("p50", "p99")}
+        return percentiles(self.load(system, system.protocol, options, 4 * self.duration_s))
+
+    def one_client(self, system):
+        options = ["--no-fill", "--connections", 1, "--read-ratio", 0.5]
+        leader = f"{system.leader_host()}:{system.port}"
+        return percentiles(self.load(system, system.protocol, options, 2 * self.duration_s, endpoints=[leader]))
 
     def benchmark(self, options, command):
         """Runs valkey-benchmark, and returns its results by the names of its CSV columns."""
@@ -92,10 +100,46 @@ class Clients:
         per_second = float(row["rps"]) / (2 if waitaof else 1)
         return {"per_second": per_second, "requests": per_second * self.duration_s}
 
+    def new_keys(self, system):
+        """Writes new keys in pipelines. The metric `evicted` is the number of evicted keys for each write."""
+        options = ["-h", system.leader_host(), "-p", system.port, "-r", NEW_KEYS, "-d", VALUE_BYTES, "-c", CONNECTIONS]
+        evicted_before = system.evicted_keys()
+
+        if system.waitaof:
+            row = self.benchmark(options, [PIPELINE, *NEW_KEY, ";", "WAITAOF", 1, 1, 0])
+            # valkey-benchmark counts WAITAOF as a request.
+            per_second = float(row["rps"]) * PIPELINE / (PIPELINE + 1)
+        else:
+            per_second = float(self.benchmark([*options, "-P", PIPELINE], NEW_KEY)["rps"])
+
+        requests = per_second * self.duration_s
+        evicted = system.evicted_keys() - evicted_before
+        return {"per_second": per_second, "requests": requests, "evicted": evicted / requests}
+
+    def empty_cache(self, system):
+        system.flush()
+
+    def fill_cache(self, system):
+        """Sets a small memory limit, and writes until the cache evicts a key for almost every new one."""
+        system.flush()
+        system.limit_memory(FULL_CACHE_BYTES)
+
+        written_bytes = 0
+        while (result := self.new_keys(system))["evicted"] < FULL_CACHE_EVICTED_MIN:
+            if written_bytes > 2 * FULL_CACHE_BYTES:
+                raise Failure(f"the cache should be full, but evicted only {result['evicted']:.2f} keys for each write")
+            written_bytes += result["requests"] * VALUE_BYTES
+
     def ioredis(self, system):
         arguments = (system.leader_host(), system.port, self.duration_s, CONNECTIONS, 50, self.keys, VALUE_BYTES)
         process = self.machine.start("ioredis", "node", "../ioredis-load.js", *arguments)
         return json.loads(process.finish(self.duration_s + OVERRUN_S_MAX))
+
+
+def percentiles(rows):
+    if "set" not in rows or "get" not in rows:
+        raise Failure("too few requests for a latency; raise --rate or --duration")
+    return {f"{kind}_{p}_ms": rows[kind][f"{p}_us"] / 1000 for kind in ("set", "get") for p in ("p50", "p99")}
 
 
 @dataclass(frozen=True)
@@ -103,6 +147,8 @@ class Workload:
     title: str
     run: Callable
     supports: Callable = lambda system: True
+    # This function runs before the measurement, with the same arguments as `run`.
+    prepare: Callable = lambda clients, system: None
 
 
 def generated(title, **options):
@@ -117,6 +163,10 @@ def over_http(title, read_ratio):
 
 def repeated(title, command):
     return Workload(title, partial(Clients.valkey_benchmark, command=command), lambda system: system.protocol == "resp")
+
+
+def of_new_keys(title, prepare):
+    return Workload(title, Clients.new_keys, lambda system: system.protocol == "resp", prepare)
 
 
 THROUGHPUT = {
@@ -140,4 +190,13 @@ THROUGHPUT = {
         "ioredis, half writes", Clients.ioredis, lambda system: system.protocol == "resp" and not system.waitaof
     ),
 }
-WORKLOADS = {**THROUGHPUT, "latency": Workload("Latency", Clients.latency)}
+LATENCY = {
+    "latency": Workload("Latency", Clients.latency),
+    "one-client": Workload("Latency of one client", Clients.one_client),
+}
+CACHE = {
+    "new-keys": of_new_keys("Free memory", Clients.empty_cache),
+    "full-cache": of_new_keys("Full cache", Clients.fill_cache),
+}
+# They run in this order, because those of the cache delete the keys that the others read, and then lower the limit.
+WORKLOADS = {**THROUGHPUT, **LATENCY, **CACHE}
