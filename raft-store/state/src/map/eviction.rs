@@ -1,12 +1,17 @@
 //! Eviction: enumerating candidates and removing victims.
 
+use std::ops::Range;
+
+use bytes::BytesMut;
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::mutant;
 use quorate_primitives::slot::{SLOTS, Slot};
 
-use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, TtlMap};
+use super::leaf::Leaf;
+use super::slot_tree::LeafCursor;
+use super::{EventClass, FoundRecord, KeyLocation, KeyView, Position, Record, TtlMap};
 use crate::command::Victim;
-use crate::key_hash::hash_of;
+use crate::key_hash::{KeyHash, KeyRef, hash_of};
 
 /// An entry that could be evicted, with the attributes that eviction policies use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,20 +39,89 @@ impl TtlMap {
         if !self.keyspace.owns(slot) {
             return;
         }
-        let bucket = self.keyspace.slots().table(slot).into_iter().flat_map(|table| table.iter_from(hash));
-        let mut bucket = bucket.take_while(|found| hash_of(found.record.key) == hash);
-        let found = bucket.find(|found| found.record.stamp.version == version || mutant!(EvictChanged));
-        let found = found.map(|found| (found.record.key.to_key(), self.invalidations.is_invalidated(&found)));
-        drop(bucket);
-        if let Some((key, is_invalidated)) = found
-            && self.txns.key_lock(KeyLocation::of(&key)).is_none()
+
+        let Some(table) = self.keyspace.slots().table(slot) else { return };
+        let found = table.find_by_stamp(hash, |stamp| stamp.version == version || mutant!(EvictChanged));
+        let Some(found) = &found else { return };
+
+        // The key is copied, because its page is replaced during the removal.
+        let key = found.record.key.to_key_in(slot, &mut BytesMut::new());
+        let at = KeyLocation { slot, hash, key: KeyRef::from(&key) };
+        if self.txns.key_lock(at).is_some() {
+            return;
+        }
+
+        if self.invalidations.is_invalidated(found) {
+            // The entry was already invisible, so this only frees memory and is not an eviction.
+            return self.keyspace.remove_unlocked(at);
+        }
+        self.keyspace.evict(at);
+        self.events.emit(&key, EventClass::Evicted, "evicted");
+    }
+}
+
+/// The iterator of [`KeyView::eviction_candidates`]. A full cache runs it for several keys for each write. A
+/// chain of iterator adapters would copy each decoded record several times.
+struct Candidates<'a> {
+    view: KeyView<'a>,
+    namespace: Option<NamespaceId>,
+    /// The slots that follow the current one. They count beyond the last slot, and wrap around when used.
+    later_slots: Range<Slot>,
+    slot: Slot,
+    /// The current slot's entries with a smaller hash are skipped.
+    first_hash: KeyHash,
+    later_leaves: LeafCursor<'a>,
+    /// The current leaf, and the indexes of its records that have not been visited.
+    records: Option<(&'a Leaf, Range<usize>)>,
+}
+
+impl Candidates<'_> {
+    /// Continues in `slot`, unless it cannot have candidates.
+    fn enter(&mut self, slot: Slot, first_hash: KeyHash) {
+        let keyspace = self.view.keyspace;
+        if keyspace.owns(slot)
+            && let Some(table) = keyspace.slots().table(slot)
+            && self.namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0)
         {
-            if is_invalidated {
-                // The entry was already invisible, so this only frees memory and is not an eviction.
-                return self.keyspace.remove_unlocked(KeyLocation::of(&key));
+            self.slot = slot;
+            self.first_hash = first_hash;
+            self.later_leaves.seek(table, first_hash);
+        }
+    }
+
+    /// Moves to the next leaf. Returns `None` after the last slot.
+    fn next_leaf(&mut self) -> Option<()> {
+        loop {
+            if let Some(leaf) = self.later_leaves.next() {
+                let first = if self.first_hash == 0 { 0 } else { leaf.lower_bound(self.first_hash) };
+                self.records = Some((leaf, first..leaf.count()));
+                return Some(());
             }
-            self.keyspace.evict(KeyLocation::of(&key));
-            self.events.emit(&key, EventClass::Evicted, "evicted");
+
+            let slot = self.later_slots.next()? % SLOTS;
+            self.enter(slot, 0);
+        }
+    }
+}
+
+impl Iterator for Candidates<'_> {
+    type Item = EvictionCandidate;
+
+    fn next(&mut self) -> Option<EvictionCandidate> {
+        loop {
+            let next = self.records.as_mut().and_then(|(leaf, indexes)| Some((*leaf, indexes.next()?)));
+            let Some((leaf, at)) = next else {
+                self.next_leaf()?;
+                continue;
+            };
+
+            // `read` is inlined, so the fields that a candidate does not have cost nothing.
+            let record = Record::read(leaf.encoded(at)).expect("a page contains only valid records");
+            if self.namespace.is_none_or(|namespace| namespace == record.key.namespace)
+                && self.view.may_be_evicted(record.key)
+            {
+                return Some(candidate(self.slot, &record));
+            }
         }
     }
 }
@@ -60,19 +134,17 @@ impl<'a> KeyView<'a> {
         from: Position,
         namespace: Option<NamespaceId>,
     ) -> impl Iterator<Item = EvictionCandidate> + 'a {
-        let slots = (from.slot..SLOTS).chain(0..from.slot).filter(move |slot| self.keyspace.owns(*slot));
-        let is_selected = move |other: NamespaceId| namespace.is_none_or(|namespace| namespace == other);
-        let tables = slots.filter_map(move |slot| Some((slot, self.keyspace.slots().table(slot)?)));
-        let tables = tables
-            .filter(move |(_, table)| namespace.is_none_or(|namespace| table.usage().of(namespace).keys > 0));
-        tables
-            .flat_map(move |(slot, table)| {
-                let hash = if slot == from.slot { from.hash } else { 0 };
-                table.iter_from(hash).map(move |found| (slot, found))
-            })
-            .filter(move |(_, found)| is_selected(found.record.key.namespace))
-            .filter(move |(_, found)| self.may_be_evicted(found))
-            .map(|(slot, found)| candidate(slot, &found))
+        let mut candidates = Candidates {
+            view: self,
+            namespace,
+            later_slots: from.slot + 1..from.slot + SLOTS,
+            slot: from.slot,
+            first_hash: from.hash,
+            later_leaves: LeafCursor::default(),
+            records: None,
+        };
+        candidates.enter(from.slot, from.hash);
+        candidates
     }
 
     /// Iterates over eviction candidates from the expiry index, which finds the keys with a deadline however
@@ -93,8 +165,8 @@ impl<'a> KeyView<'a> {
             let position = Position { slot: item.slot(), hash: item.hash() };
             let found = self
                 .entries_at(position)
-                .find(|found| found.deadline().is_some() && self.may_be_evicted(found))?;
-            Some(candidate(position.slot, &found))
+                .find(|found| found.deadline().is_some() && self.may_be_evicted(found.record.key))?;
+            Some(candidate(position.slot, &found.record))
         })
     }
 
@@ -106,21 +178,21 @@ impl<'a> KeyView<'a> {
         entries.take_while(move |(at, _)| *at == position).map(|(_, found)| found)
     }
 
-    fn may_be_evicted(&self, found: &FoundRecord<'_>) -> bool {
-        let key = found.record.key;
+    #[inline]
+    fn may_be_evicted(&self, key: KeyRef<'_>) -> bool {
         // Idempotency records must last for their full TTL. They have their own size limit.
         key.namespace & IDEMPOTENCY_RECORDS == 0
             && (!self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none())
     }
 }
 
-fn candidate(slot: Slot, found: &FoundRecord<'_>) -> EvictionCandidate {
-    let record = found.record;
+#[inline]
+fn candidate(slot: Slot, record: &Record<'_>) -> EvictionCandidate {
     let position = Position { slot, hash: hash_of(record.key) };
     EvictionCandidate {
         victim: Victim { position, version: record.stamp.version },
         namespace: record.key.namespace,
-        bytes: super::usage::entry_cost(&record),
+        bytes: super::usage::entry_cost(record),
         deadline: record.stamp.deadline,
         is_lock: record.stamp.is_lock,
         modified_ms: record.stamp.modified_ms,
@@ -156,6 +228,28 @@ mod tests {
         map.apply(&packed(2, 0, &[all[1].clone(), evict])).unwrap();
         let exists = keys.each_ref().map(|key| matches!(map.get(key), Lookup::Hit(_)));
         assert_eq!((exists, map.stats().evicted_total), ([false, true, false], 2));
+        assert_eq!(map.validate(), Ok(()));
+    }
+
+    /// With a hash tag, and with the weak hash of tests, equal hashes span many leaves of one deep table.
+    #[test]
+    fn keys_with_equal_hashes_are_listed_and_evicted_individually() {
+        let key = |n| Key::new(0, format!("{{tag}}{n}").as_bytes()).unwrap();
+        let all: Vec<_> = (0..400).map(|n| set(&key(n), Expiry::Never, Condition::None)).collect();
+        let mut map = TtlMap::owning_all();
+        map.apply(&packed(1, 0, &all)).unwrap();
+        let listed = |map: &TtlMap, from| -> Vec<_> {
+            map.view().eviction_candidates(from, None).map(|found| found.victim).collect()
+        };
+
+        let before = listed(&map, Position::default());
+        assert_eq!(before.len(), 400);
+        let middle = before[200].position;
+        assert_eq!(listed(&map, middle), before[before.partition_point(|one| one.position < middle)..]);
+
+        let (victims, kept): (Vec<_>, Vec<_>) = before.into_iter().partition(|one| one.version % 3 == 0);
+        map.apply(&packed(2, 0, &[Command::Evict(Evict { victims })])).unwrap();
+        assert_eq!(listed(&map, Position::default()), kept);
         assert_eq!(map.validate(), Ok(()));
     }
 

@@ -15,7 +15,7 @@ use quorate_primitives::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
-use super::record::{LargeValue, Record, field_deadline_of};
+use super::record::{LargeValue, Record, Stamp, field_deadline_of};
 use super::{Entry, ValuePart, usage};
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
@@ -296,18 +296,30 @@ impl Leaf {
         FoundRecord { record, large }
     }
 
+    /// Returns the encoded record at index `at`.
+    #[inline]
+    pub(super) fn encoded(&self, at: usize) -> &[u8] {
+        self.page.bytes_of(at)
+    }
+
     /// Returns the number of entries with a smaller hash than this one.
     pub(super) fn lower_bound(&self, hash: KeyHash) -> usize {
         self.page.lower_bound(hash, KeyRef::FIRST)
     }
 
-    /// Returns the first key with this hash whose entry expires exactly at `deadline`.
-    pub(super) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
-        (self.lower_bound(hash)..self.count())
-            .map(|at| self.page.record(at))
-            .take_while(|record| hash_of(record.key) == hash)
-            .find(|record| record.stamp.deadline == Some(deadline))
-            .map(|record| record.key)
+    /// Returns the first entry with this hash whose stamp matches.
+    pub(super) fn find_by_stamp(
+        &self,
+        hash: KeyHash,
+        matches: &impl Fn(&Stamp) -> bool,
+    ) -> Option<FoundRecord<'_>> {
+        for at in self.page.tagged(hash) {
+            let found = self.at(at);
+            if matches(&found.record.stamp) && hash_of(found.record.key) == hash {
+                return Some(found);
+            }
+        }
+        None
     }
 
     /// Returns the index of a new entry that cannot join this leaf, because it or the leaf's record needs a
@@ -338,10 +350,11 @@ impl Leaf {
         removed
     }
 
-    pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
+    /// Removes a key. Returns the summary and the version of its entry, if it had one.
+    pub(super) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<(EntrySummary, u64)> {
         let at = self.page.find(hash, key).ok()?;
         let old = self.page.record(at);
-        let removed = usage::removed_entry(&old);
+        let removed = (usage::removed_entry(&old), old.stamp.version);
         let had_large = old.is_large();
         self.put_large(at, had_large, None);
         self.page = RecordPage::of(&[self.piece(0, at), self.piece(at + 1, self.count())]);

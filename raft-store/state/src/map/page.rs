@@ -67,30 +67,33 @@ impl RecordPage {
         self.0.as_ptr().addr()
     }
 
-    pub(super) fn of(pieces: &[Piece<'_>]) -> Self {
+    pub(super) fn of<const N: usize>(pieces: &[Piece<'_>; N]) -> Self {
         Self::with_spare(pieces, 0)
     }
 
     /// Builds a page in which one record was replaced. `by` is the record's growth in bytes, or `None` if it
     /// shrank. After a small growth, the page gets spare bytes.
-    pub(super) fn grown(pieces: &[Piece<'_>], by: Option<usize>) -> Self {
+    pub(super) fn grown<const N: usize>(pieces: &[Piece<'_>; N], by: Option<usize>) -> Self {
         let little = by.is_some_and(|by| by <= SPARE_BYTES);
         Self::with_spare(pieces, if little { SPARE_BYTES } else { 0 })
     }
 
-    /// Makes a page from pieces, with `spare` spare bytes or a few more.
-    fn with_spare(pieces: &[Piece<'_>], spare: usize) -> Self {
+    /// Makes a page from pieces, with `spare` spare bytes or a few more. Every new or removed key
+    /// runs this, and the constant number of pieces lets the compiler unroll its loops.
+    fn with_spare<const N: usize>(pieces: &[Piece<'_>; N], spare: usize) -> Self {
+        let sources = pieces.each_ref().map(Piece::records);
         let count: usize = pieces.iter().map(Piece::count).sum();
-        let records: usize = pieces.iter().map(|piece| piece.records().len()).sum();
+        let records: usize = sources.iter().map(|records| records.len()).sum();
+
         let mut page: Arc<[u8]> = repeat_n(0, page_bytes(count, records, spare)).collect();
         let bytes = Arc::get_mut(&mut page).expect("a new page is not shared yet");
         let (head, bytes) = bytes.split_at_mut(COUNT_BYTES);
         let (mut tags, bytes) = bytes.split_at_mut(count * 2);
         let (mut ends, mut records) = bytes.split_at_mut(count * 2);
         head.copy_from_slice(&(count as u16).to_le_bytes());
+
         let mut end = 0;
-        for piece in pieces {
-            let from = piece.records();
+        for (piece, from) in pieces.iter().zip(sources) {
             piece.put_tags(tags.split_off_mut(..piece.count() * 2).expect("counted above"));
             piece.put_ends(ends.split_off_mut(..piece.count() * 2).expect("counted above"), end);
             records.split_off_mut(..from.len()).expect("summed above").copy_from_slice(from);
@@ -205,6 +208,7 @@ impl RecordPage {
 
     /// Returns where the record at index `at` starts. If `at` is the number of records, returns where the
     /// last one ends.
+    #[inline]
     pub(super) fn start(&self, at: usize) -> usize {
         let count = self.count();
         let records = COUNT_BYTES + count * DIRECTORY_ENTRY_BYTES;

@@ -110,19 +110,19 @@ impl Slots {
         old
     }
 
+    /// Removes a key. A table that a frozen copy shares is copied even if the key is absent.
     pub(crate) fn remove(&mut self, slot: Slot, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
-        let version = self.get(slot, hash, key)?.record.stamp.version;
-        self.record_tombstone(slot, version);
-        let table = Arc::make_mut(self.table_cell(slot).as_mut()?);
-        let old = table.remove(hash, key);
+        self.table(slot)?;
+        let table = self.table_mut(slot)?;
+        let (old, version) = table.remove(hash, key)?;
         let is_empty = table.key_count() == 0;
-        if let Some(old) = old {
-            self.totals.usage.remove(key.namespace, old);
-        }
+
+        self.record_tombstone(slot, version);
+        self.totals.usage.remove(key.namespace, old);
         if is_empty {
             self.take(slot);
         }
-        old
+        Some(old)
     }
 
     /// Stores a whole table for a slot that has no entries.

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn page(records: &[&[u8]]) -> RecordPage {
-    let pieces: Vec<_> = (0..).zip(records).map(|(hash, record)| Piece::Single(hash << 16, record)).collect();
+fn page<const N: usize>(records: &[&[u8]; N]) -> RecordPage {
+    let pieces: [_; N] = std::array::from_fn(|at| Piece::Single((at as KeyHash) << 16, records[at]));
     RecordPage::grown(&pieces, Some(1))
 }
 

@@ -18,9 +18,11 @@ mod tests;
 
 use std::sync::Arc;
 
-use node::{TableNode, remaining_leaves};
+pub(crate) use node::LeafCursor;
+use node::TableNode;
 
 use super::leaf::{EntrySummary, FoundRecord, Leaf, NewEntry};
+use super::record::Stamp;
 use super::usage::UsageByNamespace;
 use crate::key_hash::{KeyHash, KeyRef};
 
@@ -99,7 +101,16 @@ impl SlotTable {
     }
 
     pub(crate) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
-        self.root.key_expiring_at(hash, deadline)
+        Some(self.find_by_stamp(hash, |stamp| stamp.deadline == Some(deadline))?.record.key)
+    }
+
+    /// Returns the first entry with this hash whose stamp matches.
+    pub(super) fn find_by_stamp(
+        &self,
+        hash: KeyHash,
+        matches: impl Fn(&Stamp) -> bool,
+    ) -> Option<FoundRecord<'_>> {
+        self.root.find_by_stamp(hash, &matches)
     }
 
     /// Stores an entry, which takes `bytes`. Returns information about the entry that it replaced, if any.
@@ -117,9 +128,10 @@ impl SlotTable {
         old
     }
 
-    pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
+    /// Removes a key. Returns the summary and the version of its entry, if it had one.
+    pub(crate) fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<(EntrySummary, u64)> {
         let old = self.root.remove(hash, key);
-        if let Some(old) = old {
+        if let Some((old, _)) = old {
             self.usage.remove(key.namespace, old);
         }
         while let [Child { node: TableNode::Branch(only), .. }] = &mut self.root.children[..] {
@@ -130,7 +142,7 @@ impl SlotTable {
     }
 
     pub(crate) fn leaves(&self) -> impl Iterator<Item = &Leaf> {
-        remaining_leaves(vec![self.root.children.iter()])
+        LeafCursor::first_of(self)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = FoundRecord<'_>> {
@@ -139,7 +151,8 @@ impl SlotTable {
 
     /// Returns the entries with this hash or a larger one, in order.
     pub(crate) fn iter_from(&self, hash: KeyHash) -> impl Iterator<Item = FoundRecord<'_>> {
-        let leaves = remaining_leaves(self.root.path_to(hash));
+        let mut leaves = LeafCursor::default();
+        leaves.seek(self, hash);
         leaves.flat_map(move |leaf| (leaf.lower_bound(hash)..leaf.count()).map(|at| leaf.at(at)))
     }
 
@@ -169,13 +182,13 @@ impl TableBranch {
         }
     }
 
-    fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
+    fn find_by_stamp(&self, hash: KeyHash, matches: &impl Fn(&Stamp) -> bool) -> Option<FoundRecord<'_>> {
         let first = self.child_of(hash, KeyRef::FIRST);
         let children = self.children.iter().enumerate().skip(first);
         let mut children = children.take_while(|(at, child)| *at == first || child.hash <= hash);
         children.find_map(|(_, child)| match &child.node {
-            TableNode::Leaf(leaf) => leaf.key_expiring_at(hash, deadline),
-            TableNode::Branch(branch) => branch.key_expiring_at(hash, deadline),
+            TableNode::Leaf(leaf) => leaf.find_by_stamp(hash, matches),
+            TableNode::Branch(branch) => branch.find_by_stamp(hash, matches),
         })
     }
 
@@ -218,7 +231,7 @@ impl TableBranch {
         }
     }
 
-    fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<EntrySummary> {
+    fn remove(&mut self, hash: KeyHash, key: KeyRef<'_>) -> Option<(EntrySummary, u64)> {
         let at = self.child_of(hash, key);
         let child = self.children.get_mut(at)?;
         let old = match &mut child.node {

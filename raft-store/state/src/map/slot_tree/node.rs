@@ -5,7 +5,7 @@
 use std::slice;
 use std::sync::Arc;
 
-use super::{CHILDREN_MAX, Child, TableBranch};
+use super::{CHILDREN_MAX, Child, SlotTable, TableBranch};
 use crate::key_hash::{KeyHash, KeyRef};
 use crate::map::leaf::Leaf;
 
@@ -79,36 +79,41 @@ impl TableNode {
 }
 
 /// A path down a tree: for each level, the children that are still to be visited.
-pub(super) type LeafCursor<'a> = Vec<slice::Iter<'a, Child>>;
+#[derive(Debug, Default)]
+pub(crate) struct LeafCursor<'a>(Vec<slice::Iter<'a, Child>>);
 
-pub(super) fn remaining_leaves(mut path: LeafCursor<'_>) -> impl Iterator<Item = &Leaf> {
-    std::iter::from_fn(move || {
+impl<'a> LeafCursor<'a> {
+    /// Moves to the leaf of `table` where the entries with this hash begin, if there are any.
+    pub(crate) fn seek(&mut self, table: &'a SlotTable, hash: KeyHash) {
+        self.0.clear();
+        let mut branch = &table.root;
         loop {
-            match path.last_mut()?.next() {
-                Some(Child { node: TableNode::Leaf(leaf), .. }) => return Some(leaf),
-                Some(Child { node: TableNode::Branch(branch), .. }) => path.push(branch.children.iter()),
-                None => drop(path.pop()),
-            }
-        }
-    })
-}
-
-impl TableBranch {
-    /// Returns the path to the leaf where the entries with this hash begin, if there are any.
-    pub(super) fn path_to(&self, hash: KeyHash) -> LeafCursor<'_> {
-        let mut path = Vec::new();
-        let mut branch = self;
-        loop {
-            let children = &branch.children[branch.child_of(hash, KeyRef::FIRST)..];
-            match children {
+            match &branch.children[branch.child_of(hash, KeyRef::FIRST)..] {
                 [Child { node: TableNode::Branch(below), .. }, after @ ..] => {
-                    path.push(after.iter());
+                    self.0.push(after.iter());
                     branch = below;
                 }
-                leaves => {
-                    path.push(leaves.iter());
-                    return path;
-                }
+                leaves => return self.0.push(leaves.iter()),
+            }
+        }
+    }
+
+    /// Returns a cursor at the first leaf of `table`.
+    pub(super) fn first_of(table: &'a SlotTable) -> Self {
+        Self(vec![table.root.children.iter()])
+    }
+}
+
+impl<'a> Iterator for LeafCursor<'a> {
+    type Item = &'a Leaf;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a Leaf> {
+        loop {
+            match self.0.last_mut()?.next() {
+                Some(Child { node: TableNode::Leaf(leaf), .. }) => return Some(leaf),
+                Some(Child { node: TableNode::Branch(branch), .. }) => self.0.push(branch.children.iter()),
+                None => drop(self.0.pop()),
             }
         }
     }

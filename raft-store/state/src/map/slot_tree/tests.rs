@@ -76,7 +76,7 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
 
 fn remove(table: &mut SlotTable, number: u16) -> Option<EntrySummary> {
     let key = key(number);
-    table.remove(hash_of((&key).into()), (&key).into())
+    table.remove(hash_of((&key).into()), (&key).into()).map(|(summary, _)| summary)
 }
 
 fn version(table: &SlotTable, number: u16) -> Option<u64> {
