@@ -16,8 +16,9 @@ pub const CLEANUP_DELAY: Duration = Duration::from_millis(5);
 pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
 /// Minimum number of keys sampled to select eviction victims.
 pub const EVICTION_SAMPLE: usize = 64;
-/// Additional keys sampled for each key to evict.
-pub const EVICTION_SAMPLE_PER_KEY: usize = 8;
+/// Additional keys sampled for each key to evict, as in Redis. Most of the cost of selecting a victim is
+/// proportional to it. With 4, S3-FIFO loses over half a percentage point of hits under large batches.
+pub const EVICTION_SAMPLE_PER_KEY: usize = 5;
 /// Minimum number of lookups through the expiry index before a search for evictable keys ends with too few.
 pub const EVICTION_PROBES_MIN: usize = 1024;
 /// Number of adjacent keys sampled from each random position.

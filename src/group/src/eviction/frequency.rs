@@ -29,6 +29,9 @@ const CELLS_PER_KEY: usize = 2;
 const READS_MAX: u8 = 63;
 const TIME_BITS: u32 = 20;
 const TIME_MASK: u32 = (1 << TIME_BITS) - 1;
+/// How far a cell's time may be ahead of the caller's before it counts as a very old one that has wrapped
+/// around.
+const TIME_AHEAD_MAX: u32 = TIME_MASK / 16;
 
 /// The S3-FIFO queue that a key is in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -258,8 +261,11 @@ impl CellFields {
     }
 }
 
+/// Returns the age of `then`. Victims are ranked without the map's lock, so a key may have been read after
+/// `time`. Its age is then 0.
 fn since(then: u32, time: u32) -> u32 {
-    time.wrapping_sub(then) & TIME_MASK
+    let age = time.wrapping_sub(then) & TIME_MASK;
+    if age > TIME_MASK - TIME_AHEAD_MAX { 0 } else { age }
 }
 
 fn has_tag(bits: u64, tag: u16) -> bool {

@@ -14,6 +14,7 @@ mod sample;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,11 +26,11 @@ pub use idle::ReadReport;
 use invalidation_gc::Sweep;
 pub(crate) use invalidation_gc::SweepStep;
 use parking_lot::{Mutex, RwLock};
-use policy::{Candidate, EvictionContext, choose};
+use policy::{EvictionContext, choose};
 use quorate_config::namespace::{EvictionPolicy, NamespaceCatalog, ReplicationMode};
 use quorate_primitives::key::{DEFAULT_NAMESPACE, FILL_LEASES, NamespaceId};
 use quorate_primitives::slot::SLOTS;
-use quorate_state::command::{Command, Evict, Victim};
+use quorate_state::command::{Command, Evict};
 use quorate_state::map::{EvictionCandidate, NamespaceTable, Position, TtlMap, Usage};
 use tokio::time::Instant;
 
@@ -230,12 +231,10 @@ impl Excess {
         self.bytes == 0 && self.keys == 0
     }
 
-    /// Subtracts an evicted key. Returns `false` if the excess was already zero.
-    fn subtract(&mut self, resident: &EvictionCandidate) -> bool {
-        let is_needed = !self.is_zero();
+    /// Subtracts an evicted key.
+    fn subtract(&mut self, resident: &EvictionCandidate) {
         self.bytes = self.bytes.saturating_sub(resident.bytes);
         self.keys = self.keys.saturating_sub(1);
-        is_needed
     }
 
     /// The excess does not reflect evictions in flight, so evicting all of it would overshoot.
@@ -435,27 +434,56 @@ impl Evictor {
     }
 
     /// Returns a command that evicts the excess, or as much of it as one entry may evict.
-    pub(crate) fn select_victims(&self, map: &TtlMap) -> Option<Command> {
-        let quotas = self.quotas_of(map);
+    ///
+    /// `map` is the guard of the map's lock. It is dropped before the samples are ranked, so that apply does
+    /// not wait for the ranking. A key that is rewritten meanwhile survives, because its version differs.
+    pub(crate) fn select_victims(&self, map: impl Deref<Target = TtlMap>) -> Option<Command> {
+        let quotas = self.quotas_of(&map);
         let frequency = self.frequency.read().clone()?;
+        let now = EvictionContext { frequency: &frequency, version: map.version(), keys: map.key_count() };
+        let samples = self.take_samples(&map, &quotas, frequency.bytes());
+        drop(map);
+
         let mut victims = Vec::new();
+        for (excess, mut sample) in samples {
+            if let Some(policy) = sample::keep_one_policy(&mut sample, &quotas) {
+                victims.extend(choose(policy, &sample, now, excess));
+            }
+        }
+        (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
+    }
+
+    /// Returns the amount to evict for each exceeded quota, with a sample of the keys that may be evicted for
+    /// it. `overhead` is as in [`GroupQuotas::excesses`].
+    fn take_samples(
+        &self,
+        map: &TtlMap,
+        quotas: &GroupQuotas,
+        overhead: u64,
+    ) -> Vec<(Excess, Vec<EvictionCandidate>)> {
+        let mut samples = Vec::new();
         let mut stuck = BTreeSet::new();
-        for (namespace, excess) in quotas.excesses(map, frequency.bytes()) {
+        for (namespace, excess) in quotas.excesses(map, overhead) {
             // The sample grows with the excess. While nothing is evictable, each write would pay for the
             // largest one.
             let was_stuck = self.stuck.lock().contains(&namespace);
-            if was_stuck && sample::evictable(map, &quotas, namespace, EVICTION_SAMPLE).is_empty() {
+            if was_stuck && sample::evictable(map, quotas, namespace, EVICTION_SAMPLE).is_empty() {
                 stuck.insert(namespace);
                 continue;
             }
-            let selected = victims_of(map, &quotas, &frequency, namespace, excess.half());
-            if selected.is_empty() {
+
+            let excess = excess.half();
+            let victim_count = excess.estimated_keys(map.bytes() / map.key_count().max(1));
+            let size = EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY;
+            let sample = sample::evictable(map, quotas, namespace, size);
+            if sample.is_empty() {
                 stuck.insert(namespace);
             }
-            victims.extend(selected);
+            samples.push((excess, sample));
         }
+
         self.set_stuck(stuck, map);
-        (!victims.is_empty()).then_some(Command::Evict(Evict { victims }))
+        samples
     }
 
     /// Returns whether a quota is exceeded and there are keys to evict for it, without selecting any.
@@ -525,27 +553,4 @@ impl ReadRecorder {
             idle.record(namespace, position);
         }
     }
-}
-
-fn victims_of(
-    map: &TtlMap,
-    quotas: &GroupQuotas,
-    frequency: &FrequencyTable,
-    namespace: Option<NamespaceId>,
-    mut excess: Excess,
-) -> Vec<Victim> {
-    let now = EvictionContext { frequency, version: map.version(), keys: map.key_count() };
-    let victim_count = excess.estimated_keys(map.bytes() / map.key_count().max(1));
-    let size = EVICTION_SAMPLE + victim_count * EVICTION_SAMPLE_PER_KEY;
-    let mut found = sample::evictable(map, quotas, namespace, size);
-    // Keys under different eviction policies are not comparable, so handle one policy at a time.
-    let Some(policy) = found.first().map(|one| quotas.eviction_of(one.namespace)) else { return Vec::new() };
-    found.retain(|one| quotas.eviction_of(one.namespace) == policy);
-    let mut candidates: Vec<_> = found.iter().filter_map(|one| Candidate::of(*one, now)).collect();
-    if candidates.is_empty() {
-        // All sampled keys were already selected, but a deposed leader never logged their eviction. Select
-        // them again, or writes would wait for free memory indefinitely.
-        candidates.extend(found.into_iter().map(|one| Candidate::after_lost_eviction(one, now)));
-    }
-    choose(policy, candidates, now, &mut excess)
 }

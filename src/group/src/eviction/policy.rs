@@ -4,7 +4,8 @@
 //! key's position is the time since it entered its queue. On recorded traces this evicts as well as real
 //! queues.
 
-use std::collections::VecDeque;
+use std::cmp::Ordering;
+use std::collections::BinaryHeap;
 
 use quorate_config::namespace::EvictionPolicy;
 use quorate_state::command::Victim;
@@ -14,14 +15,10 @@ use super::Excess;
 use super::frequency::{AccessStats, FrequencyTable, QueueState};
 use crate::limits::{EVICTED_PER_ENTRY_MAX, EVICTION_LOST_AFTER, SMALL_QUEUE_DIVISOR};
 
-/// A sampled key that may be evicted.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate {
-    resident: EvictionCandidate,
-    usage: AccessStats,
-}
+/// The bits of an LFU rank that contain the time of the last use. The read count is above them.
+const LFU_TIME_BITS: u32 = 56;
 
-/// The state of the group when victims are selected.
+/// The state of the group when the sample was taken.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EvictionContext<'a> {
     pub(super) frequency: &'a FrequencyTable,
@@ -30,106 +27,165 @@ pub(super) struct EvictionContext<'a> {
     pub(super) keys: u64,
 }
 
-impl Candidate {
-    /// Returns the key with its access statistics, or `None` if its eviction is already in flight.
-    pub(super) fn of(resident: EvictionCandidate, now: EvictionContext<'_>) -> Option<Self> {
-        let Victim { position, version } = resident.victim;
-        let written_for = now.version.saturating_sub(version);
-        let with = |state| AccessStats { state, reads: 0, queued_for: written_for, unused_for: written_for };
-        let usage = match now.frequency.usage(position, now.version) {
-            None => with(QueueState::New),
-            Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
-                if queued_for <= EVICTION_LOST_AFTER {
-                    return None;
-                }
-                with(QueueState::New)
-            }
-            // The key was written again after its eviction. If that was soon after, promote it (an S3-FIFO
-            // ghost hit).
-            Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) => {
-                with(if queued_for - written_for <= now.keys { QueueState::Main } else { QueueState::New })
-            }
-            Some(known) => AccessStats {
-                queued_for: known.queued_for.min(written_for),
-                unused_for: known.unused_for.min(written_for),
-                ..known
-            },
-        };
-        Some(Self { resident, usage })
-    }
-
-    /// Returns a candidate for a key whose earlier eviction was never applied.
-    pub(super) fn after_lost_eviction(resident: EvictionCandidate, now: EvictionContext<'_>) -> Self {
-        let written_for = now.version.saturating_sub(resident.victim.version);
-        let queued_for = written_for;
-        let unused_for = written_for;
-        Self { resident, usage: AccessStats { state: QueueState::New, reads: 0, queued_for, unused_for } }
-    }
-}
-
-/// Selects victims by the policy `eviction` until `excess` is covered. All candidates must be evictable under
-/// that policy.
+/// Selects victims by `policy` until `excess` is covered, up to the eviction limit per log entry. The policy
+/// must be able to evict all keys of the sample, which may repeat.
 pub(super) fn choose(
-    eviction: EvictionPolicy,
-    candidates: Vec<Candidate>,
+    policy: EvictionPolicy,
+    sample: &[EvictionCandidate],
     now: EvictionContext<'_>,
-    excess: &mut Excess,
+    mut excess: Excess,
 ) -> Vec<Victim> {
-    match eviction {
-        EvictionPolicy::None => Vec::new(),
-        EvictionPolicy::S3Fifo | EvictionPolicy::VolatileS3Fifo => s3_fifo(candidates, now, excess),
-        EvictionPolicy::Lru | EvictionPolicy::VolatileLru => {
-            in_order(candidates, now, excess, |one| (u64::MAX - one.usage.unused_for, 0))
-        }
-        EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => in_order(candidates, now, excess, |one| {
-            // Decay: the read count halves each time the whole cache is replaced without the key being read.
-            let halvings = (one.usage.unused_for / now.keys.max(1)).min(63);
-            (u64::from(one.usage.reads) >> halvings, u64::MAX - one.usage.unused_for)
-        }),
-        EvictionPolicy::VolatileTtl => {
-            in_order(candidates, now, excess, |one| (one.resident.deadline.unwrap_or(u64::MAX), 0))
-        }
-    }
-}
-
-/// Returns the first candidates in `order` that cover the excess, up to the eviction limit per log entry.
-fn in_order(
-    mut candidates: Vec<Candidate>,
-    now: EvictionContext<'_>,
-    excess: &mut Excess,
-    order: impl Fn(&Candidate) -> (u64, u64),
-) -> Vec<Victim> {
-    candidates.sort_by_key(order);
-    let gone =
-        candidates.into_iter().take(EVICTED_PER_ENTRY_MAX).take_while(|one| excess.subtract(&one.resident));
-    let victims: Vec<Victim> = gone.map(|one| one.resident.victim).collect();
-    for victim in &victims {
-        now.frequency.put(victim.position, QueueState::Evicted, 0, now.version);
-    }
-    victims
-}
-
-fn s3_fifo(mut candidates: Vec<Candidate>, now: EvictionContext<'_>, excess: &mut Excess) -> Vec<Victim> {
-    candidates.sort_by_key(|one| u64::MAX - one.usage.queued_for);
-    let new_max = candidates.len() / SMALL_QUEUE_DIVISOR;
-    let (mut new, mut main): (VecDeque<_>, VecDeque<_>) =
-        candidates.into_iter().partition(|one| one.usage.state == QueueState::New);
+    let mut queues = Queues::of(policy, sample, now);
     let mut victims = Vec::new();
     while !excess.is_zero() && victims.len() < EVICTED_PER_ENTRY_MAX {
-        let from_new = new.len() > new_max || main.is_empty();
-        let Some(mut one) = (if from_new { new.pop_front() } else { main.pop_front() }) else { break };
-        let Victim { position, .. } = one.resident.victim;
-        let reads = one.usage.reads.min(3);
-        let stays = if from_new { reads > 1 } else { reads > 0 };
-        if stays {
-            one.usage.reads = if from_new { 0 } else { reads - 1 };
-            now.frequency.put(position, QueueState::Main, one.usage.reads, now.version);
-            main.push_back(one);
-        } else {
-            now.frequency.put(position, QueueState::Evicted, 0, now.version);
-            excess.subtract(&one.resident);
-            victims.push(one.resident.victim);
-        }
+        let Some(next) = queues.next_victim(now) else { break };
+        now.frequency.put(next.victim.position, QueueState::Evicted, 0, now.version);
+        excess.subtract(next);
+        victims.push(next.victim);
     }
     victims
+}
+
+/// A sampled key with its rank. The greatest candidate is evicted first: the one with the lowest rank, and
+/// then with the oldest version.
+#[derive(Debug, Clone, Copy)]
+struct Candidate<'a> {
+    resident: &'a EvictionCandidate,
+    rank: u64,
+    /// The reads that can save the key in S3-FIFO. It is 0 under the other policies.
+    reads: u8,
+}
+
+impl Ord for Candidate<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (other.rank, other.resident.victim.version).cmp(&(self.rank, self.resident.victim.version))
+    }
+}
+
+impl PartialOrd for Candidate<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Candidate<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Candidate<'_> {}
+
+/// The sample in the order of eviction. The queues are heaps, because only a small part of the sample is
+/// evicted, and the rest need not be sorted.
+#[derive(Debug)]
+struct Queues<'a> {
+    /// The small queue of S3-FIFO. The other policies leave it empty.
+    small: BinaryHeap<Candidate<'a>>,
+    main: BinaryHeap<Candidate<'a>>,
+    /// Victims come from the small queue while it is longer than this.
+    small_max: usize,
+    /// The rank of the key that was last moved to the end of the main queue.
+    last_rank: u64,
+}
+
+impl<'a> Queues<'a> {
+    fn of(policy: EvictionPolicy, sample: &'a [EvictionCandidate], now: EvictionContext<'_>) -> Self {
+        let is_s3_fifo = matches!(policy, EvictionPolicy::S3Fifo | EvictionPolicy::VolatileS3Fifo);
+        let mut small = Vec::with_capacity(if is_s3_fifo { sample.len() } else { 0 });
+        let mut main = Vec::with_capacity(sample.len());
+        for resident in sample {
+            let Some(stats) = access_stats(resident.victim, now) else { continue };
+            let reads = if is_s3_fifo { stats.reads.min(3) } else { 0 };
+            let queue = if is_s3_fifo && stats.state == QueueState::New { &mut small } else { &mut main };
+            queue.push(Candidate { resident, rank: rank(policy, resident, stats, now), reads });
+        }
+
+        if small.is_empty() && main.is_empty() {
+            // All sampled keys were already selected, but a deposed leader never logged their eviction.
+            // Select them again, or writes would wait for free memory indefinitely.
+            for resident in sample {
+                let stats = unread(resident.victim, QueueState::New, now);
+                main.push(Candidate { resident, rank: rank(policy, resident, stats, now), reads: 0 });
+            }
+        }
+
+        let small_max = (small.len() + main.len()) / SMALL_QUEUE_DIVISOR;
+        Self { small: small.into(), main: main.into(), small_max, last_rank: now.version }
+    }
+
+    /// Removes and returns the next key to evict. The keys before it that were read often enough move to the
+    /// end of the main queue.
+    fn next_victim(&mut self, now: EvictionContext<'_>) -> Option<&'a EvictionCandidate> {
+        loop {
+            let from_small = self.small.len() > self.small_max || self.main.is_empty();
+            let queue = if from_small { &mut self.small } else { &mut self.main };
+            let Candidate { resident, reads, .. } = queue.pop()?;
+
+            // The copies of a key that was sampled several times follow each other.
+            while queue.peek().is_some_and(|next| next.resident.victim == resident.victim) {
+                queue.pop();
+            }
+
+            let stays = if from_small { reads > 1 } else { reads > 0 };
+            if !stays {
+                return Some(resident);
+            }
+
+            let reads = if from_small { 0 } else { reads - 1 };
+            now.frequency.put(resident.victim.position, QueueState::Main, reads, now.version);
+            self.last_rank += 1;
+            self.main.push(Candidate { resident, rank: self.last_rank, reads });
+        }
+    }
+}
+
+/// Returns the rank of a key under a policy. The lowest is evicted first.
+fn rank(
+    policy: EvictionPolicy,
+    resident: &EvictionCandidate,
+    stats: AccessStats,
+    now: EvictionContext<'_>,
+) -> u64 {
+    match policy {
+        EvictionPolicy::S3Fifo | EvictionPolicy::VolatileS3Fifo => now.version - stats.queued_for,
+        EvictionPolicy::Lru | EvictionPolicy::VolatileLru => now.version - stats.unused_for,
+        EvictionPolicy::Lfu | EvictionPolicy::VolatileLfu => {
+            // Decay: the read count halves each time the whole cache is replaced without the key being read.
+            let halvings = (stats.unused_for / now.keys.max(1)).min(63);
+            let reads = u64::from(stats.reads) >> halvings;
+            reads << LFU_TIME_BITS | ((1_u64 << LFU_TIME_BITS) - 1).saturating_sub(stats.unused_for)
+        }
+        EvictionPolicy::VolatileTtl => resident.deadline.unwrap_or(u64::MAX),
+        EvictionPolicy::None => unreachable!("no key is sampled under a policy that does not evict"),
+    }
+}
+
+/// Returns the access statistics of a key, or `None` if its eviction is already in flight. No age in them is
+/// greater than that of the key's version.
+fn access_stats(victim: Victim, now: EvictionContext<'_>) -> Option<AccessStats> {
+    let written_for = now.version.saturating_sub(victim.version);
+    match now.frequency.usage(victim.position, now.version) {
+        None => Some(unread(victim, QueueState::New, now)),
+        Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
+            (queued_for > EVICTION_LOST_AFTER).then(|| unread(victim, QueueState::New, now))
+        }
+        // The key was written again after its eviction. If that was soon after, promote it (an S3-FIFO ghost
+        // hit).
+        Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) => {
+            let state = if queued_for - written_for <= now.keys { QueueState::Main } else { QueueState::New };
+            Some(unread(victim, state, now))
+        }
+        Some(known) => Some(AccessStats {
+            queued_for: known.queued_for.min(written_for),
+            unused_for: known.unused_for.min(written_for),
+            ..known
+        }),
+    }
+}
+
+/// Returns the access statistics of a key that was not read since it was written.
+fn unread(victim: Victim, state: QueueState, now: EvictionContext<'_>) -> AccessStats {
+    let written_for = now.version.saturating_sub(victim.version);
+    AccessStats { state, reads: 0, queued_for: written_for, unused_for: written_for }
 }

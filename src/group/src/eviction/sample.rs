@@ -1,5 +1,6 @@
 //! Samples the keys that may be evicted, at a cost that does not depend on how many others there are.
 
+use quorate_config::namespace::EvictionPolicy;
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::SLOTS;
 use quorate_runtime::random;
@@ -8,7 +9,8 @@ use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
 use super::GroupQuotas;
 use crate::limits::{EVICTION_PROBES_MIN, EVICTION_RUN, LOCK_EXEMPTION_DIVISOR};
 
-/// Returns up to about `size` distinct keys that their policies may evict, from one namespace or from all.
+/// Returns up to about `size` keys that their policies may evict, from one namespace or from all. Keys may
+/// repeat.
 pub(super) fn evictable(
     map: &TtlMap,
     quotas: &GroupQuotas,
@@ -17,28 +19,68 @@ pub(super) fn evictable(
 ) -> Vec<EvictionCandidate> {
     let all = usage(map, namespace);
     let exempts_locks = all.lock_bytes <= all.bytes / LOCK_EXEMPTION_DIVISOR;
-    let is_evictable = |one: &EvictionCandidate| {
+    let mut policies = Policies::of(quotas);
+    let mut is_evictable = |one: &EvictionCandidate| {
         namespace.is_none_or(|namespace| namespace == one.namespace)
-            && quotas.eviction_of(one.namespace).can_evict(one.deadline.is_some())
+            && policies.get(one.namespace).can_evict(one.deadline.is_some())
             && !(exempts_locks && one.is_lock)
     };
     let mut found = sample(map, namespace, size);
-    found.retain(is_evictable);
+    found.retain(&mut is_evictable);
+    if found.len() >= size || all.keys as usize <= size {
+        return found;
+    }
+
+    // Some keys are not evictable. Replace them, because a smaller sample has worse victims.
+    if found.len() >= size / 2 {
+        let missing = (size - found.len()) * size / found.len().max(1);
+        found.extend(sample(map, namespace, missing).into_iter().filter(is_evictable));
+        return found;
+    }
+
     // Most keys are not evictable, so search where the others are: among those with a deadline, and in the
     // namespaces that evict any key.
-    if found.len() < size / 2 && all.keys as usize > size {
-        let expiring = map.view().expiring_candidates(size.max(EVICTION_PROBES_MIN), random::bits64);
-        found.extend(expiring.filter(is_evictable).take(size));
-        for (&other, own) in &quotas.namespaces {
-            if namespace.is_none() && found.len() < size && own.eviction.can_evict(false) {
-                found.extend(sample(map, Some(other), size).into_iter().filter(is_evictable));
-            }
+    let expiring = map.view().expiring_candidates(size.max(EVICTION_PROBES_MIN), random::bits64);
+    found.extend(expiring.filter(&mut is_evictable).take(size));
+    for (&other, own) in &quotas.namespaces {
+        if namespace.is_none() && found.len() < size && own.eviction.can_evict(false) {
+            found.extend(sample(map, Some(other), size).into_iter().filter(&mut is_evictable));
         }
     }
-    let entry = |one: &EvictionCandidate| (one.victim.version, one.victim.position);
-    found.sort_unstable_by_key(entry);
-    found.dedup_by_key(|one| entry(one));
     found
+}
+
+/// Keeps the keys that have the same policy as the oldest one, because keys under different policies are not
+/// comparable. Returns that policy, or `None` if the sample is empty.
+pub(super) fn keep_one_policy(
+    sample: &mut Vec<EvictionCandidate>,
+    quotas: &GroupQuotas,
+) -> Option<EvictionPolicy> {
+    let mut policies = Policies::of(quotas);
+    let policy = policies.get(sample.iter().min_by_key(|one| one.victim.version)?.namespace);
+    sample.retain(|one| policies.get(one.namespace) == policy);
+    Some(policy)
+}
+
+/// Looks up eviction policies. It remembers the last one, because most keys of a sample usually share a
+/// namespace.
+struct Policies<'a> {
+    quotas: &'a GroupQuotas,
+    last: Option<(NamespaceId, EvictionPolicy)>,
+}
+
+impl<'a> Policies<'a> {
+    fn of(quotas: &'a GroupQuotas) -> Self {
+        Self { quotas, last: None }
+    }
+
+    #[inline]
+    fn get(&mut self, namespace: NamespaceId) -> EvictionPolicy {
+        match self.last {
+            Some((last, policy)) if last == namespace => policy,
+            _ => self.last.insert((namespace, self.quotas.eviction_of(namespace))).1,
+        }
+    }
 }
 
 fn usage(map: &TtlMap, namespace: Option<NamespaceId>) -> Usage {

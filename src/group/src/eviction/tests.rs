@@ -315,6 +315,80 @@ fn lost_evictions_are_selected_again() {
     }
 }
 
+/// Stands in for the guard of the map's lock, and runs a function when the lock is released.
+struct Guard<'a, F: FnMut()>(&'a TtlMap, F);
+
+impl<F: FnMut()> Deref for Guard<'_, F> {
+    type Target = TtlMap;
+
+    fn deref(&self) -> &TtlMap {
+        self.0
+    }
+}
+
+impl<F: FnMut()> Drop for Guard<'_, F> {
+    fn drop(&mut self) {
+        self.1();
+    }
+}
+
+/// Returns a cache that is one key over its quota, and whose oldest key is "0".
+fn overfull_lru_cache() -> Cache {
+    let mut cache = Cache::new(EvictionPolicy::Lru, 10);
+    for key in 0..11 {
+        cache.set(&format!("{key}"), Expiry::Never, Condition::None);
+    }
+    cache
+}
+
+/// Entries are applied once the lock is released, so the read has a later version than the sample.
+#[test]
+fn key_that_is_read_after_the_sample_is_not_selected() {
+    let mut cache = overfull_lru_cache();
+    let oldest = Position::of(&Key::new(0, b"0").unwrap());
+
+    let read = || cache.evictor.reads().record(0, oldest, cache.map.version() + 5);
+    let evict = cache.evictor.select_victims(Guard(&cache.map, read)).unwrap();
+    cache.apply(&[evict]);
+
+    assert_eq!((cache.has("0"), cache.has("1")), (true, false));
+}
+
+#[test]
+fn key_that_is_rewritten_after_the_sample_survives_and_another_is_evicted() {
+    let mut cache = overfull_lru_cache();
+    let outdated = cache.evictor.select_victims(&cache.map).unwrap();
+
+    let rewrite = Command::Set(Set {
+        key: Key::new(0, b"0").unwrap(),
+        value: Bytes::new(),
+        content: Content::Octets,
+        expiry: Expiry::Never,
+        condition: Condition::None,
+    });
+    cache.apply(&[rewrite, outdated]);
+    assert_eq!(cache.map.key_count(), 11);
+
+    let evict = cache.evictor.select_victims(&cache.map).unwrap();
+    cache.apply(&[evict]);
+    assert_eq!((cache.has("0"), cache.has("1")), (true, false));
+}
+
+#[test]
+fn key_that_is_sampled_twice_is_selected_once() {
+    let cache = overfull_lru_cache();
+    let once: Vec<_> = cache.map.view().eviction_candidates(Position::default(), None).collect();
+    for policy in [EvictionPolicy::S3Fifo, EvictionPolicy::Lru, EvictionPolicy::Lfu] {
+        let frequency = FrequencyTable::for_keys(once.len());
+        let now = EvictionContext { frequency: &frequency, version: cache.map.version(), keys: 11 };
+
+        let victims = choose(policy, &once.repeat(2), now, Excess { bytes: 0, keys: 3 });
+
+        let expected = [b"0", b"1", b"2"].map(|name| Position::of(&Key::new(0, name).unwrap()));
+        assert_eq!(victims.iter().map(|victim| victim.position).collect::<Vec<_>>(), expected, "{policy}");
+    }
+}
+
 #[test]
 fn lowering_the_quota_keeps_hot_keys() {
     let mut cache = Cache::new(EvictionPolicy::S3Fifo, 6_000);

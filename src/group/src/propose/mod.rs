@@ -591,7 +591,7 @@ impl BatchWorker {
 
     fn evict(&self) -> Option<Command> {
         let evictor = &self.leadership.applied.evictor;
-        evictor.is_over().then(|| evictor.select_victims(&self.leadership.map.read())).flatten()
+        evictor.is_over().then(|| evictor.select_victims(self.leadership.map.read())).flatten()
     }
 
     /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are
