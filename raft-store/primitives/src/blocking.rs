@@ -157,13 +157,16 @@ pub fn parallel_map<T: Send, R: Send>(pieces: Vec<T>, work: impl Fn(T) -> R + Sy
     })
 }
 
-/// Returns how many CPU-bound jobs should run in parallel.
+/// Returns how many CPU-bound jobs should run in parallel. The number is determined at the first call,
+/// because that reads the files of the cgroup, which takes about 20 system calls.
 pub fn cores() -> usize {
+    static CORES: LazyLock<usize> = LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
+
     #[cfg(any(test, feature = "simulation"))]
     if runs_inline() {
         return SIMULATED_CORES;
     }
-    thread::available_parallelism().map_or(1, usize::from)
+    *CORES
 }
 
 #[cfg(test)]
