@@ -68,7 +68,15 @@ pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 pub const OPERATIONS_KEPT_MAX: usize = 64;
 /// Maximum bytes of the queries that share one request to a leader. A larger query has a request of its own.
 pub const SHARED_QUERY_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of times that a batch of writes yields to collect more requests.
+/// Maximum number of forwarded scripts in one frame.
+pub const FRAME_SCRIPTS_MAX: usize = 64;
+/// Maximum bytes of a forwarded script, or of its response, in a frame with others. A larger one has its own.
+pub const FRAME_SCRIPT_BYTES_MAX: usize = 16 << 10;
+/// How long the first response to a frame of scripts waits for the others.
+pub const FRAME_RESPONSE_DELAY_MAX: Duration = Duration::from_millis(5);
+/// How long the sender of that frame has to request the responses that were left out.
+pub const DEFERRED_RESPONSE_KEPT: Duration = Duration::from_secs(5);
+/// Maximum number of times that a batch of writes or of forwarded scripts yields to collect more requests.
 pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 /// Maximum number of voters of the meta group. Further nodes are its learners.
 pub const META_VOTERS_MAX: usize = 5;

@@ -68,6 +68,10 @@ impl Node {
             }
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
             rpc::SCRIPT => self.serve_script(body, responder),
+            rpc::SCRIPTS => self.resp_bridge().serve_scripts(wire::decode(body, Decoder::value)?, responder),
+            rpc::DEFERRED_SCRIPT => {
+                self.resp_bridge().scripts.serve_deferred(wire::decode(body, Decoder::value)?, responder);
+            }
             rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),
             rpc::BROADCAST => responder.send(self.resp_bridge().receive_broadcast(from.node, body)?),
             rpc::MIRROR_VIEW => {

@@ -51,7 +51,12 @@ pub(crate) const FROZEN_VIEW: Service = 36;
 pub(crate) const MIRROR_VIEW: Service = 37;
 /// Starts or cancels a wait for the elements of keys, at the leader of their group. JSON.
 pub(crate) const BLOCKED_KEYS: Service = 38;
+/// Runs a script at the leader of its first key.
 pub(crate) const SCRIPT: Service = 29;
+/// Runs several independent scripts, each like [`SCRIPT`].
+pub(crate) const SCRIPTS: Service = 46;
+/// Requests the response to a script that the response to [`SCRIPTS`] has left out.
+pub(crate) const DEFERRED_SCRIPT: Service = 47;
 
 /// Delivers a batch of Pub/Sub messages to the RESP server of a node.
 pub(crate) const BROADCAST: Service = 30;

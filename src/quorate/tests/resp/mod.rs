@@ -36,6 +36,7 @@ mod replication_modes;
 mod scans;
 mod script_calls;
 mod script_limits;
+mod script_sharing;
 mod scripts;
 mod sentinel;
 mod set_operations;

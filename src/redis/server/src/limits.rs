@@ -167,8 +167,19 @@ pub const READ_ONLY_RUNS_MAX: usize = 3;
 /// The most heavy reads of collections that one user may have in progress on a node: half of those of all
 /// clients.
 pub const HEAVY_READS_PER_USER_MAX: usize = quorate_primitives::limits::SLICED_JOBS_MAX / 2;
-/// Maximum number of scripts with the same first key that commit as one batch.
+/// Maximum number of scripts that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
+/// How long a batch of scripts on different keys may run on its thread before it is abandoned. It leaves time
+/// for the operating system to preempt the thread.
+pub const SHARED_BATCH_RUN_MAX: Duration = Duration::from_millis(10);
+/// How long such a batch may take until its commit, including the wait for its keys and for a thread.
+pub const SHARED_BATCH_TIME_MAX: Duration = Duration::from_millis(100);
+/// Maximum bytes of keys and values that such a batch may copy.
+pub const SHARED_BATCH_BYTES_MAX: u64 = 1 << 20;
+/// After such a batch was abandoned, similar scripts share none for this multiple of the time that it took.
+pub const SHARING_PAUSE_FACTOR: u32 = 8;
+/// The longest such pause.
+pub const SHARING_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Number of a cross-group script's first keys by which it can join the queue of other scripts.
 pub const SCRIPT_SHARED_KEYS_MAX: usize = 16;
 /// Maximum number of keys that a batch of scripts may read or write, besides those that a transaction's

@@ -2,6 +2,7 @@
 //! connection.
 
 mod broadcast;
+mod script_frames;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,8 +16,9 @@ use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_auth::Caller;
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;
-use quorate_primitives::{GroupId, NodeId};
-use quorate_transport::peer::{CallError, PeerState};
+use quorate_primitives::{GroupId, NodeId, task};
+use quorate_transport::peer::{CallError, PeerState, Responder};
+use script_frames::ScriptFrames;
 use tokio::time::{Instant, timeout};
 
 use crate::limits::LEADER_CHECK_INTERVAL;
@@ -116,13 +118,19 @@ pub trait RedisCommands: Send + Sync {
 pub struct RespBridge {
     requests: Arc<Requests>,
     broadcasts: Arc<Broadcasts>,
+    pub(crate) scripts: Arc<ScriptFrames>,
     /// Executes Redis commands that did not arrive over RESP.
     redis: Mutex<Option<Arc<dyn RedisCommands>>>,
 }
 
 impl RespBridge {
     pub(crate) fn new(requests: Arc<Requests>) -> Self {
-        Self { broadcasts: Arc::new(Broadcasts::new(requests.clone())), requests, redis: Mutex::default() }
+        Self {
+            broadcasts: Arc::new(Broadcasts::new(requests.clone())),
+            scripts: Arc::new(ScriptFrames::new(requests.router.clone())),
+            requests,
+            redis: Mutex::default(),
+        }
     }
 
     /// Drops the RESP server, which refers to the node.
@@ -133,6 +141,13 @@ impl RespBridge {
     /// Delivers a peer's batch of messages, and returns the response.
     pub(crate) fn receive_broadcast(&self, from: NodeId, batch: Bytes) -> Result<Bytes, DecodeError> {
         self.broadcasts.receive(from, batch, self.redis().as_deref())
+    }
+
+    /// Runs a peer's frame of scripts. Without a RESP server the call fails, and the peer recovers them.
+    pub(crate) fn serve_scripts(&self, messages: Vec<Bytes>, responder: Responder) {
+        let Some(redis) = self.redis() else { return };
+        let scripts = messages.into_iter().map(|message| redis.run_script(message)).collect();
+        task::spawn(self.scripts.clone().serve(scripts, responder));
     }
 
     /// Registers the RESP server with the node.
@@ -195,8 +210,7 @@ impl RespBridge {
         message: Bytes,
         deadline: Instant,
     ) -> Result<Bytes> {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let mut call = pin!(self.requests.router.call_unless_failed(node, rpc::SCRIPT, message, within));
+        let mut call = pin!(self.scripts.send(node, message, deadline));
         let response = loop {
             if let Ok(response) = timeout(LEADER_CHECK_INTERVAL, &mut call).await {
                 break response;

@@ -80,9 +80,9 @@ struct ForwardedScript {
 
 /// The proposal under which the client's node can recover the replies of a forwarded job.
 pub(super) struct Delegator {
-    group: GroupId,
-    tag: ProposalTag,
-    protocol: RespVersion,
+    pub(super) group: GroupId,
+    pub(super) tag: ProposalTag,
+    pub(super) protocol: RespVersion,
 }
 
 /// Runs a job on the leader of its first key. Returns `None` if nothing was changed and it must run locally

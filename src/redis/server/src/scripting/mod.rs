@@ -4,7 +4,7 @@
 //! overlay with copies of the keys that it declares or accesses. Its writes are then committed as one
 //! transaction, on the condition that nothing it read has changed. On a conflict, the script runs again.
 //! Scripts with the same first key are queued and committed in batches, so that a hot key does not cause
-//! repeated conflicts.
+//! repeated conflicts. Concurrent scripts on different keys of one group share a batch too.
 //!
 //! A script takes effect atomically, and once even if the leader fails. A script that raises an error changes
 //! nothing. One that returns an error as its reply keeps its writes.

@@ -115,6 +115,8 @@ pub(super) struct Overlay {
     largest_result_bytes: usize,
     /// The number of dry runs at other nodes so far.
     remote_calls: usize,
+    /// Whether a command of a Redis Cluster client has named a key outside that client's slot.
+    has_left_slot: bool,
     /// The reason why nothing may be committed. A script cannot clear it by catching the error.
     failed: Option<Value>,
     actor: Actor,
@@ -155,6 +157,7 @@ impl Overlay {
             fetch_charges: Vec::new(),
             largest_result_bytes: 0,
             remote_calls: 0,
+            has_left_slot: false,
             failed: None,
             actor,
             context,
@@ -195,6 +198,19 @@ impl Overlay {
     /// Returns the bytes of the writes and messages that wait for the commit.
     pub(super) fn written_bytes(&self) -> usize {
         self.write_budget.used_bytes() + self.largest_result_bytes
+    }
+
+    /// Returns the bytes of the copies of keys, without large collections.
+    pub(super) fn copied_bytes(&self) -> u64 {
+        self.scratch.bytes().saturating_sub(self.shared_bytes + self.largest_result_bytes as u64)
+    }
+
+    /// Returns whether the commands have published nothing, and have used only keys of one group. Those of a
+    /// Redis Cluster client must also have stayed in its slot.
+    pub(super) fn is_confined(&self) -> bool {
+        self.messages.is_empty()
+            && !self.has_left_slot
+            && !self.node.spans_groups(self.read_set.iter().map(|(key, _)| key))
     }
 
     pub(super) fn has_large_collections(&self) -> bool {
@@ -306,10 +322,8 @@ impl Overlay {
         if keys.is_empty() {
             return Ok(());
         }
-        let own_bytes =
-            self.scratch.bytes().saturating_sub(self.shared_bytes + self.largest_result_bytes as u64);
         if self.read_set.len() + keys.len() > self.keys_max
-            || own_bytes.max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
+            || self.copied_bytes().max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
         {
             let detail = format!(
                 "the script accesses too many keys or too much data for one transaction: the limits are \
@@ -641,7 +655,14 @@ impl Overlay {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
-        let missing: Vec<Key> = keys.filter(|key| !self.scratch.has(key)).cloned().collect();
+
+        let mut missing = Vec::new();
+        for key in keys {
+            self.has_left_slot |= self.actor.slot.is_some_and(|slot| key.slot() != slot);
+            if !self.scratch.has(key) {
+                missing.push(key.clone());
+            }
+        }
         if missing.is_empty() {
             return Ok(());
         }

@@ -53,6 +53,11 @@ impl<T> Default for Queues<T> {
 }
 
 impl<T> Queues<T> {
+    /// Returns whether no batch is running.
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_first_key.is_empty()
+    }
+
     pub(super) fn push(&mut self, first_key: &Key, job: Waiting<T>) -> Pushed<T> {
         let shared = job.shared_keys.iter().find_map(|key| self.by_shared_key.get(key));
         let Some(queue) = self.by_first_key.get_mut(shared.unwrap_or(first_key)) else {

@@ -1,6 +1,8 @@
 //! The script scheduler. It queues jobs by their keys, executes each queue in batches, and retries a
 //! batch that conflicts with another writer.
 
+mod sharing;
+
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use quorate_state::command::Condition;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::sharing::Sharing;
 use super::forward::Delegator;
 use super::overlay::{Actor, Overlay};
 use super::queues::{Pushed, Queues, SharedKey, Waiting};
@@ -100,6 +103,7 @@ pub(crate) struct ScriptScheduler {
     cache: Mutex<ScriptCache>,
     cache_bytes_max: usize,
     queues: Mutex<Queues<QueuedJob>>,
+    sharing: Sharing,
 }
 
 impl std::fmt::Debug for ScriptScheduler {
@@ -125,6 +129,7 @@ impl ScriptScheduler {
             cache: Mutex::default(),
             cache_bytes_max: plan.script_cache_bytes as usize,
             queues: Mutex::default(),
+            sharing: Sharing::default(),
         }
     }
 
@@ -206,9 +211,7 @@ impl ScriptScheduler {
             }
             Some(key) => self.enqueue(node, key, queued)?,
         }
-        let lost =
-            || Value::Error("UNKNOWN The script may have taken effect: its task was interrupted".to_owned());
-        reply_rx.await.unwrap_or_else(|_| Err(lost()))
+        reply_rx.await.unwrap_or_else(|_| Err(interrupted()))
     }
 
     /// Executes commands that are usually committed as one batch, but need not be. If the batch fails, each
@@ -252,13 +255,16 @@ impl ScriptScheduler {
         let shared_keys = queued.job.shared_keys(node);
         // A job with watched keys runs alone, so that a failed condition can be attributed to it.
         let runs_alone = !queued.job.watched.is_empty();
-        let pushed = self.queues.lock().push(&key, Waiting { job: queued, shared_keys, runs_alone });
+
+        let mut queues = self.queues.lock();
+        let is_idle = queues.is_empty();
+        let pushed = queues.push(&key, Waiting { job: queued, shared_keys, runs_alone });
+        drop(queues);
+
         match pushed {
-            Pushed::Started(first) => {
-                let scheduler = self.clone();
-                let node = node.clone();
-                task::spawn_with(|| scheduler.serve(node, key, first));
-            }
+            // No other job is running, so there is none with which this one could share a batch.
+            Pushed::Started(first) if is_idle => self.start_queue(node, key, vec![first]),
+            Pushed::Started(first) => self.share_or_start(node, key, first),
             Pushed::Queued => {}
             Pushed::QueueFull => {
                 return Err(Value::Error(
@@ -269,9 +275,15 @@ impl ScriptScheduler {
         Ok(())
     }
 
+    /// Spawns the task that executes a batch, and then the jobs that wait in the queue of `key`.
+    fn start_queue(self: &Arc<Self>, node: &ClusterNode, key: Key, batch: Vec<QueuedJob>) {
+        let scheduler = self.clone();
+        let node = node.clone();
+        task::spawn_with(|| scheduler.serve(node, key, batch));
+    }
+
     /// Executes the jobs of a queue until it is empty.
-    async fn serve(self: Arc<Self>, node: ClusterNode, key: Key, first: QueuedJob) {
-        let mut next = vec![first];
+    async fn serve(self: Arc<Self>, node: ClusterNode, key: Key, mut next: Vec<QueuedJob>) {
         let mut contention = Contention::None;
         while !next.is_empty() {
             // After a panic the queue must still be served, or the key would be blocked forever.
@@ -423,8 +435,7 @@ impl OptimisticWork for ScriptBatch<'_> {
             overlay.set_deadline(commit_by);
         }
         let run_by = overlay.deadline();
-        let user = jobs[0].actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default();
-        let owner = Owner { user, is_long };
+        let owner = Owner { user: jobs[0].user_share(), is_long };
         // While a large result waits for memory, its thread builds no other. With latches it must not wait,
         // because the earlier results may need those keys.
         let may_wait = optimistic.latches.is_none();
@@ -495,6 +506,11 @@ pub(super) fn timed_out() -> Value {
     errors::to_reply(&Error::not_applied(ErrorKind::Timeout, detail))
 }
 
+/// Returns the reply to a request whose task has ended without a result.
+fn interrupted() -> Value {
+    Value::Error("UNKNOWN The script may have taken effect: its task was interrupted".to_owned())
+}
+
 /// Returns the reply to a request that panicked before its commit.
 pub(super) fn panicked() -> Value {
     Value::err("internal error: the request caused a panic, see the node's log; nothing was changed")
@@ -514,6 +530,11 @@ impl ScriptJob {
     /// Returns whether the job cannot change a key, by its commands and flags or by its caller's permissions.
     fn is_read_only(&self) -> bool {
         self.steps.iter().all(JobStep::is_read_only) || !crate::acl::may_write(&self.actor.caller)
+    }
+
+    /// Returns the name under which the job's use of threads and memory is counted.
+    fn user_share(&self) -> String {
+        self.actor.caller.as_ref().map(|caller| caller.share()).unwrap_or_default()
     }
 
     fn is_slow_to_plan(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The worker thread pool for scripts, which keeps them from blocking the async runtime.
 //!
 //! Each owner uses at most one thread per CPU, and its further work waits in a queue. A thread takes the next
-//! work from that queue without a turn of the event loop. Concurrent scripts therefore finish together, and
+//! work from that queue without a turn of the event loop. Concurrent batches therefore finish together, and
 //! their commits share a log entry.
 //!
 //! A panic fails only the task that caused it. The thread continues with the next task.
