@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
-use super::command::{Command, KeyId, LISTS, LONG_TTL_MS, STRINGS};
+use super::command::{Command, KEYS, KeyId, LISTS, LONG_TTL_MS, STRINGS};
 
 /// The commands that a round concentrates on. With all of them at once, few would meet on the same key in
 /// time.
@@ -27,10 +27,13 @@ pub(super) enum Mix {
     /// Connections move the elements that they have pushed from list to list, while others pop from all
     /// lists.
     Relay,
+    /// Connections of one node send scripts at the same moment, on different and overlapping keys. These
+    /// share frames and batches, and the occasional other write makes such a batch conflict.
+    Scripts,
 }
 
 impl Mix {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Transactions,
         Self::Sequences,
         Self::Caching,
@@ -38,6 +41,7 @@ impl Mix {
         Self::Everything,
         Self::Burst,
         Self::Relay,
+        Self::Scripts,
     ];
 
     /// Returns the number of connections that work in a round.
@@ -45,6 +49,7 @@ impl Mix {
         match self {
             Self::Burst => 1,
             Self::Sequences | Self::Relay => 3,
+            Self::Scripts => 6,
             _ => 4,
         }
     }
@@ -75,6 +80,7 @@ impl Generator {
             Mix::Sequences => (12, 1),
             Mix::Relay => (10, 5),
             Mix::Caching => (6, 5),
+            Mix::Scripts => (4, 0),
             _ => (4, 5),
         };
         (0..count).map(|_| self.random.random_range(0..=max_ms)).collect()
@@ -95,7 +101,8 @@ impl Generator {
             (Mix::Transactions, 5..9) => vec![Command::MSet(self.keys(STRINGS), self.value())],
             (Mix::Sequences, _) => self.several(1..3, Self::data_command),
             (Mix::Caching | Mix::Everything, 0) => vec![Command::Invalidate(0)],
-            (Mix::Queues, 0..7) | (Mix::Burst | Mix::Relay, _) => vec![self.data_command()],
+            (Mix::Scripts, 1..) => vec![self.script_in_one_group()],
+            (Mix::Queues, 0..7) | (Mix::Burst | Mix::Relay | Mix::Scripts, _) => vec![self.data_command()],
             _ => self.several(1..4, Self::command),
         }
     }
@@ -129,6 +136,30 @@ impl Generator {
         Command::Script { calls: self.several(1..4, Self::call), is_read_only: false }
     }
 
+    /// Returns a script that adds to a key, and may use the other key with the same hash tag. A script that
+    /// takes effect twice leaves its value twice.
+    fn script_in_one_group(&mut self) -> Command {
+        let key = self.random.random_range(0..KEYS);
+        let other = (key + STRINGS.len()) % KEYS;
+
+        let mut calls = vec![self.add_to(key)];
+        match self.random.random_range(0..6) {
+            0 => calls.push(self.add_to(other)),
+            1 => calls.push(Command::read(other)),
+            _ => {}
+        }
+        calls.push(Command::read(key));
+        Command::Script { calls, is_read_only: false }
+    }
+
+    fn add_to(&mut self, key: KeyId) -> Command {
+        if STRINGS.contains(&key) {
+            Command::Append(key, self.value())
+        } else {
+            Command::Push(key, self.value())
+        }
+    }
+
     /// Returns a command for a script, or for a transaction that may run like one. In a simulation these can
     /// use only declared keys, and the internal key of a cached absence cannot be declared.
     fn call(&mut self) -> Command {
@@ -156,7 +187,7 @@ impl Generator {
             (Mix::Transactions, 6) | (Mix::Caching, 0..2) => Command::Del(self.keys(STRINGS)),
             (Mix::Transactions, _) => Command::MGet(self.keys(STRINGS)),
             (Mix::Sequences, 0..2) => Command::Set { key, value: self.value(), ttl_ms: None },
-            (Mix::Sequences, _) => Command::Append(key, self.value()),
+            (Mix::Sequences | Mix::Scripts, _) => Command::Append(key, self.value()),
             (Mix::Caching, 2) => Command::Del(vec![key]),
             (Mix::Caching, 3..6) => Command::Absent(key),
             (Mix::Caching, 6 | 7) => Command::SetTagged(key, self.value()),

@@ -213,15 +213,14 @@ impl RedisWorkload {
         shared.lock().add_round(rules);
         self.next_round_ns = cluster.now_ns + ROUND_NS;
         clients.retain(|client| !client.has_ended());
+
+        // Only the scripts of one node share a frame, so these connections all choose the same node.
+        let common_seed = (mix == Mix::Scripts).then(|| random.random());
         for number in 0..mix.connections() {
-            clients.push(Task::spawn(cluster, random, |server, random| {
-                clients::work(
-                    server,
-                    shared.clone(),
-                    round,
-                    Generator::new(random, mix, format!("r{round}c{number}")),
-                )
-            }));
+            let generator = Generator::new(StdRng::from_rng(random), mix, format!("r{round}c{number}"));
+            let mut placement = StdRng::seed_from_u64(common_seed.unwrap_or_else(|| random.random()));
+            let work = |server, _| clients::work(server, shared.clone(), round, generator);
+            clients.push(Task::spawn(cluster, &mut placement, work));
         }
         if rules.is_full {
             clients.extend((0..2).map(|_| Task::spawn(cluster, random, clients::fill_cache)));
