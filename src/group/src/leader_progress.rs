@@ -160,8 +160,9 @@ fn voter_that_could_commit(group: &Group, connectivity: &Connectivity) -> Option
     let voters = group.status().voters();
     let lease_ms = group.leadership.lease().as_millis();
     let others = voters.iter().copied().filter(|&voter| voter != group.node);
-    let (round_trip_ms, voter) =
-        others.filter_map(|voter| Some((connectivity.quorum_round_trip_ms(voter, &voters)?, voter))).min()?;
+    let (round_trip_ms, voter) = others
+        .filter_map(|voter| Some((connectivity.tested_quorum_round_trip_ms(voter, &voters)?, voter)))
+        .min()?;
     (2 * u128::from(round_trip_ms) < lease_ms).then_some(voter)
 }
 

@@ -52,6 +52,8 @@ pub struct PeerLink {
     /// Whether this node has found that the direct link carries probes, but not a burst of full packets. It
     /// drops large packets, or has too little bandwidth.
     pub is_narrow: bool,
+    /// Whether the direct link is about to be tested with a burst, and so may prove to be narrow.
+    pub awaits_burst: bool,
     /// How often an echo to the peer has been overdue. A change makes the peer test its end of the route.
     pub overdue_echoes: u32,
 }
@@ -123,6 +125,8 @@ struct PeerPath {
     has_passed_burst: bool,
     /// The consecutive intervals in which a narrow direct link has been in use.
     narrow_for: u32,
+    /// Whether either end had found the link narrow at the end of the last interval.
+    was_narrow: bool,
 }
 
 impl PeerPath {
@@ -276,11 +280,20 @@ impl RouteTable {
             BurstResult::Failed => (true, NextBurst::After(BURST_REPEATED_AFTER)),
             BurstResult::Inconclusive => (was_narrow, NextBurst::After(REROUTE_AFTER)),
         };
+    }
 
-        // The fault may be in this node's own interface. Testing its other links now avoids trying one
-        // relay after another.
-        if result == BurstResult::Failed && !was_narrow {
-            for path in self.peers.values_mut() {
+    /// Tests all other links when one has just been found narrow, by either end. The fault may be in this
+    /// node's interface, or in the whole network. No link may then count as better before it has been tested.
+    fn test_links_beside_a_narrow_one(&mut self) {
+        let mut has_new_narrow_link = false;
+        for path in self.peers.values_mut() {
+            let is_narrow = path.is_narrow(self.node);
+            has_new_narrow_link |= is_narrow && !path.was_narrow;
+            path.was_narrow = is_narrow;
+        }
+
+        if has_new_narrow_link {
+            for path in self.peers.values_mut().filter(|path| !path.was_narrow) {
                 path.request_burst();
             }
         }
@@ -364,6 +377,7 @@ impl RouteTable {
             || self.peers.values().zip(report).any(|(PeerPath { link, .. }, (peer, before))| {
                 (link.route, link.is_impaired()) != (before.route, before.is_impaired())
                     || (link.is_narrow, link.overdue_echoes) != (before.is_narrow, before.overdue_echoes)
+                    || link.awaits_burst != before.awaits_burst
                     || differs(link.direct_ms, before.direct_ms)
                     || differs(link.round_trip_ms, before.round_trip_ms)
                     || link.is_monitored != before.is_monitored
@@ -376,9 +390,12 @@ impl RouteTable {
     pub(super) fn tick(&mut self, has_recent_echo: impl Fn(NodeId, Duration) -> bool) {
         self.doubtful.clear();
         self.sought.clear();
+        self.test_links_beside_a_narrow_one();
+
         for (&peer, path) in &mut self.peers {
             let probed_ms = path.probed_ms();
             path.schedule_burst(probed_ms.is_some());
+            path.link.awaits_burst = probed_ms.is_some() && path.next_burst != NextBurst::NotNeeded;
 
             let is_narrow = path.is_narrow(self.node);
             let is_narrow_and_used = is_narrow && path.link.route == Route::Direct;
@@ -559,18 +576,42 @@ impl Connectivity {
     /// Returns the round trip in which `node` reaches a majority of `voters` without a relay, in ms. Returns
     /// `None` if it reaches no majority that way, or has sent no recent report.
     pub fn quorum_round_trip_ms(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<u32> {
+        self.quorum_round_trip_over(node, voters, |_| true)
+    }
+
+    /// Like [`Self::quorum_round_trip_ms`], but without the links that are about to be tested. Use this for a
+    /// node that would replace another. Links are found narrow one after the other, so a node could
+    /// otherwise seem better only because its links have not been tested yet.
+    pub fn tested_quorum_round_trip_ms(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<u32> {
+        let awaits_burst = |from, to| self.link(from, to).is_some_and(|link| link.awaits_burst);
+        self.quorum_round_trip_over(node, voters, |voter| {
+            !awaits_burst(node, voter) && !awaits_burst(voter, node)
+        })
+    }
+
+    fn quorum_round_trip_over(
+        &self,
+        node: NodeId,
+        voters: &BTreeSet<NodeId>,
+        has_usable_link: impl Fn(NodeId) -> bool,
+    ) -> Option<u32> {
         self.0.get(&node)?;
-        let mut round_trips: Vec<u32> =
-            voters.iter().filter_map(|&voter| self.between(node, voter)).collect();
+
+        let usable = voters.iter().copied().filter(|&voter| has_usable_link(voter));
+        let mut round_trips: Vec<u32> = usable.filter_map(|voter| self.between(node, voter)).collect();
         round_trips.sort_unstable();
         round_trips.get(voters.len() / 2).copied()
+    }
+
+    fn link(&self, from: NodeId, to: NodeId) -> Option<&PeerLink> {
+        self.0.get(&from)?.get(&to)
     }
 
     /// Returns the voters that reach a majority far faster than `node` does, or at all if it does not.
     pub fn far_faster_than(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let own_ms = self.quorum_round_trip_ms(node, voters);
         let is_faster = |voter: &NodeId| {
-            self.quorum_round_trip_ms(*voter, voters).is_some_and(|ms| is_far_slower(own_ms, ms))
+            self.tested_quorum_round_trip_ms(*voter, voters).is_some_and(|ms| is_far_slower(own_ms, ms))
         };
         voters.iter().copied().filter(is_faster).collect()
     }
@@ -598,7 +639,7 @@ impl Connectivity {
         if one == other {
             return Some(0);
         }
-        let direct = |from, to| self.0.get(&from)?.get(&to)?.direct_ms;
+        let direct = |from, to| self.link(from, to)?.direct_ms;
         direct(one, other).into_iter().chain(direct(other, one)).min()
     }
 }

@@ -211,3 +211,21 @@ async fn narrow_link_is_still_used_if_no_other_route_exists() {
     assert!(nodes[0].has_only_a_narrow_link_to(2));
     assert_eq!(nodes[0].unreachable_for(2), Duration::ZERO);
 }
+
+/// Regression test: the idle link between two followers was never tested, so they replaced their leader.
+#[tokio::test(start_paused = true)]
+async fn no_node_counts_as_impaired_while_all_links_are_found_narrow() {
+    let (nodes, faults) = start_nodes(3).await;
+    faults.lock().extend([[1, 2], [1, 3], [2, 3]].map(|link| (link, Fault::Rate(5_000))));
+    let sender = nodes[0].clone();
+    tokio::spawn(async move { last_failure(&sender, Lane::Control, 2).await });
+
+    // The election acts only on a link that has been the only route for a while.
+    for _ in 0..100 {
+        sleep(Duration::from_millis(100)).await;
+        for follower in nodes[1..].iter().filter(|node| node.has_only_a_narrow_link_to(1)) {
+            assert!(!follower.connectivity().is_impaired(1, &[1, 2, 3].into()));
+        }
+    }
+    assert!(nodes[1].has_only_a_narrow_link_to(3));
+}
