@@ -3,6 +3,7 @@
 import time
 
 from console import proxy
+from support.cluster import Cluster
 from support.processes import wait_until
 
 MARK = "window.marked = true"
@@ -61,6 +62,36 @@ def test_serving_node_dies(console):
     assert page.run("window.marked"), "the page was reloaded"
     second_page, second_person = console.open(console.url(second))
     second_person.wait_for_text("node 2")
+
+
+def test_outage_is_attributed_to_the_cluster_and_lost_slots_are_marked(console, testbed, options):
+    # Each group has one voter, so the loss of a node takes some slots with it, and leaves the others.
+    cluster = Cluster(testbed, groups=3, name="outage", flags=["--replication-factor", 1]).start()
+    first = cluster.node(1)
+    lost = next(group for group in first.api("GET", "/v1/cluster")["groups"] if group["id"] and group["voters"] != [1])
+    port = proxy.start(first.http, files=proxy.SOURCE).server_port if options.source else first.http
+    page, user = console.open(f"http://127.0.0.1:{port}/console", view="slots")
+    hatched = (
+        "[...document.querySelectorAll('.slot.unserved')].reduce((sum, slot) => sum + slot.width.baseVal.value, 0)"
+    )
+    user.wait_for_text(f"Group {lost['id']}: {lost['slots']:,} slots, node")
+    assert page.run(hatched) == 0
+
+    victim = cluster.node(lost["voters"][0])
+    victim.kill()
+    user.wait_for_text("cluster: ▲ unavailable (via node 1)")
+    user.wait_for_text(f"Group {lost['id']}: {lost['slots']:,} slots, ▲ not served")
+    user.wait_for_text("The hatched slots are not served")
+    page.wait(f"{hatched} === {lost['slots']}", "only the lost slots to be hatched")
+
+    user.navigate("overview")
+    cells = user.wait_for_row("Nodes", "1", lambda cells: "active" in cells[1], "active")
+    assert cells[5] == "voter in 2 groups", cells
+
+    victim.restart()
+    user.navigate("slots")
+    user.wait_for_no_text("not served")
+    assert page.run(hatched) == 0
 
 
 def test_events_are_shown_in_a_new_tab(console):

@@ -36,12 +36,12 @@ def test_topology(console):
     user.wait_for_text("3/3")
     user.wait_for_text("all available")
     user.wait_for_text("16,384")
-    user.wait_for_text("node 1: ✓ available")
+    user.wait_for_text("cluster: ✓ available (via node 1)")
     nodes = console.nodes[0].request("GET", "/v1/cluster/nodes")[1]["nodes"]
     addresses = {node["id"]: node["http"] for node in nodes}
     for node in console.nodes:
         cells = user.wait_for_row("Nodes", str(node.id), lambda cells: "active" in cells[1], "active")
-        assert cells[2] == addresses[node.id] and cells[5] == "voter of 4", cells
+        assert cells[2] == addresses[node.id] and cells[5] == "voter in 4 groups", cells
     led = [cell for node in console.nodes for cell in user.row("Nodes", str(node.id))[4].split(", ")]
     assert sorted(led) == ["0", "1", "2", "3"], led
     user.navigate("groups")

@@ -50,7 +50,8 @@ function roles({ id }) {
   const { groups } = state.cluster;
   const votes = groups.filter(({ voters }) => voters.includes(id)).length;
   const learns = groups.filter(({ learners }) => learners.includes(id)).length;
-  return learns === 0 ? `voter of ${votes}` : `voter of ${votes}, learner of ${learns}`;
+  const inGroups = (count) => `in ${count} ${count === 1 ? 'group' : 'groups'}`;
+  return learns === 0 ? `voter ${inGroups(votes)}` : `voter ${inGroups(votes)}, learner ${inGroups(learns)}`;
 }
 
 function memoryCell() {

@@ -6,9 +6,15 @@ import { listen, state } from './state.js';
 /** The text and the `data-state` of each health state of the API. */
 export const HEALTH = { available: ['✓ available', 'active'], degraded: ['◆ degraded', 'suspect'], unavailable: ['▲ unavailable', 'down'] };
 
+/** The badge's text and `data-state`. A failed poll is a problem of this node, but the health is that of the cluster. */
 function health() {
-  if (state.problem?.status === 0) return ['▲ unreachable', 'down'];
-  return state.problem ? [`▲ ${state.problem.title}`, 'down'] : HEALTH[state.cluster.health.state];
+  if (state.problem) {
+    const problem = `▲ ${state.problem.status === 0 ? 'unreachable' : state.problem.title}`;
+    return [state.self === null ? problem : `node ${state.self}: ${problem}`, 'down'];
+  }
+
+  const [verdict, level] = HEALTH[state.cluster.health.state];
+  return [state.self === null ? `cluster: ${verdict}` : `cluster: ${verdict} (via node ${state.self})`, level];
 }
 
 /** Shows the health and this node's ID, once the first poll has completed. */
@@ -16,8 +22,8 @@ export function startPill() {
   const pill = byId('pill');
   listen(['cluster', 'health'], () => {
     if (!state.cluster && !state.problem) return;
-    const [now, level] = health();
-    setText(pill, state.self === null ? now : `node ${state.self}: ${now}`);
+    const [text, level] = health();
+    setText(pill, text);
     setAttribute(pill, 'data-state', level);
   });
 }
