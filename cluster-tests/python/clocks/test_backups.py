@@ -1,6 +1,7 @@
 """A wrong wall clock neither stops scheduled backups, nor deletes them, nor misleads a restore."""
 
 import json
+import shutil
 
 import pytest
 
@@ -70,18 +71,48 @@ def test_backups_continue_after_a_jump(testbed, offset_s, full_every):
     assert "dated in the future or out of order" in source.node.cli("backup", "list", source.location).stderr
 
 
-def test_start_with_a_clock_that_is_ahead_deletes_no_backup(testbed):
+@pytest.mark.parametrize(("every", "offset_s"), [("1h", MONTH_S), ("7d", MONTH_S), ("7d", MONTH_S // 3)])
+def test_start_with_a_clock_that_is_ahead_deletes_no_backup(testbed, every, offset_s):
     source = Source(testbed)
-    source.schedule(every="1h")
+    source.schedule(every=every)
     first = source.next_backup(set())
 
     source.node.stop()
-    source.clock.step(MONTH_S)
+    source.clock.step(offset_s)
     source.node.restart()
     second = source.next_backup({first})
     source.clock.step(0)
     third = source.next_backup({first, second})
     assert [backup["name"] for backup in source.listed()] == [first, second, third]
+
+
+def test_rollback_of_the_data_directory_is_reported_and_needs_a_name(testbed):
+    source = Source(testbed)
+    node, copy = source.node, testbed.directory / "copy"
+    node.stop()
+    shutil.copytree(node.data, copy)
+    node.restart()
+    for _ in range(50):
+        call(node.resp, "SET", "key", "discarded")
+    node.cli("backup", "create", source.location)
+    before = source.names()
+
+    # The clock is ahead, so that the times of the two backups differ by more than the tolerated skew.
+    node.stop()
+    shutil.rmtree(node.data)
+    shutil.copytree(copy, node.data)
+    source.clock.step(5)
+    node.restart()
+    call(node.resp, "SET", "key", "current")
+    source.schedule(every="1h")
+    node.wait_until("reports it", lambda: "rollback" in node.api("GET", "/v1/cluster")["backups"]["detail"])
+    (after,) = source.names() - before
+
+    refused = node.cli("backup", "restore", source.location, "--replace", status=None)
+    assert refused.returncode != 0
+    assert "name a backup" in refused.stderr
+    node.cli("backup", "restore", source.location, after, "--replace")
+    assert call(node.resp, "GET", "key") == "current"
 
 
 def test_schedule_that_was_set_during_a_jump_is_reported_and_continues(testbed):

@@ -97,7 +97,8 @@ impl Backups {
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
         let all = destination.list().await?;
         // Newest first, so that an interruption leaves no incremental backup without its full backup.
-        let mut old = expired(&all, &cluster_id, schedule);
+        let mut old = expired(&all, &cluster_id, schedule)
+            .map_err(|error| BackupStorageError::Storage(error.to_string()))?;
         old.reverse();
         for backup in old {
             destination.remove(&backup.name).await?;

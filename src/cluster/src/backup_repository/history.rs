@@ -2,7 +2,7 @@
 //!
 //! The name and `taken_ms` of a backup come from the wall clock of one node. They only order the backups of
 //! different clusters. Within a cluster, the versions of the slots give the order, and the cluster time gives
-//! the ages.
+//! the ages. If those two contradict each other, the order is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,21 @@ use quorate_node::metadata::backup_schedule::BackupSchedule;
 
 use super::{BackupHead, StoredBackup};
 
+/// Two backups of a cluster whose versions contradict their cluster times.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{later} has a later time than {earlier}, but older data, as after a rollback of a data directory. Move \
+     the backups from before that event to another location"
+)]
+pub struct UnknownOrder {
+    later: String,
+    earlier: String,
+}
+
 impl BackupHead {
-    /// Returns a value that grows from each backup of a cluster to the next. The version of a slot never
-    /// decreases, so neither does their sum. The times only order backups between which no key has changed.
+    /// Returns a value that grows from each backup of a cluster to the next. The version of a slot
+    /// decreases only if a data directory is rolled back. The times only order backups between which no key
+    /// has changed.
     fn position(&self) -> (u128, u64, u64) {
         let mut versions = 0;
         for slots in &self.versions {
@@ -47,6 +59,27 @@ pub(super) fn sort(backups: &mut [StoredBackup]) {
     }
 }
 
+/// Checks that the versions and the cluster time put the backups of a cluster in the same order. `backups` is
+/// sorted, oldest first.
+///
+/// # Errors
+/// If they contradict each other. Either can be the wrong one, so it is unknown which backup is the last.
+pub fn check_order(backups: &[StoredBackup], cluster_id: &str) -> Result<(), UnknownOrder> {
+    let mut own = backups.iter().filter(|backup| backup.head.cluster_id == cluster_id);
+    let Some(mut latest) = own.next() else { return Ok(()) };
+
+    for backup in own {
+        // Two nodes that take backups at the same moment can read slightly different cluster times.
+        if latest.head.cluster_time_ms.saturating_sub(backup.head.cluster_time_ms) > CLOCK_SKEW_MS_MAX {
+            return Err(UnknownOrder { later: latest.name.clone(), earlier: backup.name.clone() });
+        }
+        if backup.head.cluster_time_ms > latest.head.cluster_time_ms {
+            latest = backup;
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether `taken_ms` of the backup at `index` may come from a wrong clock. That is so if it is in
 /// the future at the Unix time `now_ms`, or contradicts the order of its cluster's backups. `backups` is
 /// sorted, oldest first.
@@ -70,24 +103,34 @@ pub fn has_doubtful_time(backups: &[StoredBackup], index: usize, now_ms: u64) ->
 ///
 /// A full backup expires with its incremental backups, once all of them are too old. The last full backup
 /// never expires.
+///
+/// # Errors
+/// If the order of the cluster's backups is unknown. None of them may be deleted then.
 pub fn expired<'a>(
     backups: &'a [StoredBackup],
     cluster_id: &str,
     schedule: &BackupSchedule,
-) -> Vec<&'a StoredBackup> {
+) -> Result<Vec<&'a StoredBackup>, UnknownOrder> {
+    check_order(backups, cluster_id)?;
+
     let own = || backups.iter().filter(|backup| backup.head.cluster_id == cluster_id);
     let last_full = own().rfind(|backup| backup.head.based_on.is_none());
     let mut needed: BTreeSet<&str> = last_full.map(|backup| backup.head.full_id()).into_iter().collect();
 
     let mut age_ms = 0;
+    let mut longest_ms = 0;
     let mut next_ms = None;
     for StoredBackup { head, .. } in own().rev() {
         // The cluster time jumps if the cluster starts with a wrong clock, which looks like a long outage.
         // Neither may delete the history, so a long pause between two backups counts as one interval.
         let pause_ms = next_ms.map_or(0, |next_ms: u64| next_ms.saturating_sub(head.cluster_time_ms));
         let is_regular = pause_ms <= schedule.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS);
-        age_ms += if is_regular { pause_ms } else { schedule.every_ms };
-        if age_ms >= schedule.keep_ms {
+        let counted_ms = if is_regular { pause_ms } else { schedule.every_ms };
+        age_ms += counted_ms;
+
+        // Any one pause may be such a jump, even a short one, so the age must suffice without the longest.
+        longest_ms = longest_ms.max(counted_ms);
+        if age_ms - longest_ms >= schedule.keep_ms {
             break;
         }
 
@@ -95,7 +138,7 @@ pub fn expired<'a>(
         next_ms = Some(head.cluster_time_ms);
     }
 
-    own().filter(|backup| !needed.contains(backup.head.full_id())).collect()
+    Ok(own().filter(|backup| !needed.contains(backup.head.full_id())).collect())
 }
 
 #[cfg(test)]
@@ -137,7 +180,7 @@ mod tests {
     fn deleted(backups: &[StoredBackup], keep_hours: u64) -> Vec<&str> {
         let schedule =
             BackupSchedule { every_ms: HOUR_MS, keep_ms: keep_hours * HOUR_MS, ..BackupSchedule::default() };
-        expired(backups, "c1", &schedule).into_iter().map(|backup| backup.name.as_str()).collect()
+        expired(backups, "c1", &schedule).unwrap().into_iter().map(|backup| backup.name.as_str()).collect()
     }
 
     #[test]
@@ -151,8 +194,8 @@ mod tests {
             backup("c", 1, 5, 5),
             incremental("c1", "c", 6),
         ];
-        assert_eq!(deleted(&all, 5), [""; 0], "an incremental backup of a is recent");
-        assert_eq!(deleted(&all, 4), ["a", "a1"]);
+        assert_eq!(deleted(&all, 4), [""; 0], "an incremental backup of a is recent");
+        assert_eq!(deleted(&all, 3), ["a", "a1"]);
         assert_eq!(deleted(&all, 1), ["a", "a1", "b", "b1"], "the last full backup is kept");
     }
 
@@ -165,8 +208,38 @@ mod tests {
                 backup("c", 3, 3, 3),
                 backup("d", 4, cluster_hour, wall_hour),
             ];
-            assert_eq!(deleted(&all, 3), ["a"], "cluster time {cluster_hour}, wall clock {wall_hour}");
+            assert_eq!(deleted(&all, 2), ["a"], "cluster time {cluster_hour}, wall clock {wall_hour}");
         }
+    }
+
+    #[test]
+    fn one_jump_of_any_length_deletes_no_backup() {
+        for hour in [2, 3, 4, 724] {
+            let all =
+                [backup("good", 1, 1, 1), backup("ahead", 2, hour, hour), backup("corrected", 2, hour, 1)];
+            assert_eq!(deleted(&all, 1), [""; 0], "jump to hour {hour}");
+        }
+    }
+
+    #[test]
+    fn backups_expire_although_all_pauses_are_long() {
+        let all = [backup("a", 1, 10, 10), backup("b", 2, 20, 20), backup("c", 3, 30, 30)];
+        assert_eq!(deleted(&all, 1), ["a"]);
+    }
+
+    #[test]
+    fn nothing_expires_after_a_rollback() {
+        let mut all = [
+            backup("first", 1, 1, 1),
+            backup("before", 300, 2, 2),
+            backup("after", 2, 3, 3),
+            of_another_cluster("other", 1),
+        ];
+        sort(&mut all);
+
+        let unknown = UnknownOrder { later: "after".into(), earlier: "before".into() };
+        assert_eq!(expired(&all, "c1", &BackupSchedule::default()), Err(unknown));
+        assert_eq!(check_order(&all, "c2"), Ok(()));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;
 use serde::{Deserialize, Serialize};
 
-pub use history::{expired, has_doubtful_time};
+pub use history::{UnknownOrder, check_order, expired, has_doubtful_time};
 pub use reader::{BackupKeys, OpenBackup};
 pub(crate) use storage::check_schedule;
 pub use storage::{BackupStorage, DamagedBackup, StoredBackup};

@@ -129,6 +129,11 @@ impl BackupStorage {
         cluster_id: &str,
         since_ms: u64,
     ) -> BackupResult<Option<StoredBackup>> {
+        // A base from before a rollback has other values under the same versions.
+        if super::check_order(&all, cluster_id).is_err() {
+            return Ok(None);
+        }
+
         // Several clusters may share the location, and a cluster accepts only its own backup as the base.
         let newest = all
             .into_iter()

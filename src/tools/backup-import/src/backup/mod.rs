@@ -24,7 +24,7 @@ use quorate_cli_io::text_format::{Table, format_bytes, plural};
 use quorate_client::{ApiRequest, Client, ClientError, encode};
 use quorate_cluster::backup_repository::{
     BackupHead, BackupKeys, BackupStorage, BackupStorageError, DamagedBackup, SavedBackup, SavedLibrary,
-    StoredBackup, has_doubtful_time, save_observed,
+    StoredBackup, check_order, has_doubtful_time, save_observed,
 };
 use quorate_config::namespace::{EvictionPolicy, NamespaceSettings};
 use quorate_config::units;
@@ -288,8 +288,16 @@ fn warn_about_damaged(damaged: &[DamagedBackup]) {
     }
 }
 
-/// Warns about the backups that a node took while its clock was wrong. `all` is sorted, oldest first.
+/// Warns if the order of the backups is unknown, or else about those that a node took while its clock was
+/// wrong. `all` is sorted, oldest first.
 fn warn_about_doubtful_times(all: &[StoredBackup]) {
+    for cluster_id in selection::cluster_ids(all) {
+        if let Err(error) = check_order(all, cluster_id) {
+            warn(&format!("The order of the backups is unknown: {error}"));
+            return;
+        }
+    }
+
     let now_ms = wall_ms();
     let mut doubtful = Vec::new();
     for (index, backup) in all.iter().enumerate() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 use quorate_cli_io::error::{Exit, Failure};
 use quorate_cli_io::output::notice;
-use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup, has_doubtful_time};
+use quorate_cluster::backup_repository::{DamagedBackup, StoredBackup, check_order, has_doubtful_time};
 use quorate_config::units;
 use quorate_runtime::clock::wall_ms;
 use time::{Date, Month};
@@ -90,6 +90,10 @@ impl BackupSelection {
             );
             return Err(Failure::new(Exit::NotFound, "There is no backup", detail));
         };
+        if let Err(error) = check_order(all, &all[index].head.cluster_id) {
+            let detail = format!("{error}, or name a backup from `quorate backup list LOCATION`");
+            return Err(Failure::new(Exit::Conflict, "The order of the backups is unknown", detail));
+        }
         self.reject_doubtful_time(all, index)?;
 
         let backup = &all[index];
@@ -113,7 +117,7 @@ impl BackupSelection {
     }
 }
 
-fn cluster_ids(all: &[StoredBackup]) -> BTreeSet<&str> {
+pub(super) fn cluster_ids(all: &[StoredBackup]) -> BTreeSet<&str> {
     all.iter().map(|backup| backup.head.cluster_id.as_str()).collect()
 }
 
