@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -98,6 +98,8 @@ pub struct Authenticator {
     /// newer one.
     registry: watch::Sender<UserRegistry>,
     confirmed_boot_ms: AtomicU64,
+    /// The cluster time minus the monotonic time, in ms. Until it is known, it makes the cluster time 0.
+    cluster_offset_ms: AtomicI64,
     limiter: Mutex<Limiter>,
     /// Rate limiters (operations per second) of the users that have a limit, by id.
     rates: RateLimiter<u64>,
@@ -128,6 +130,7 @@ impl Authenticator {
             generation: AtomicU64::new(0),
             registry: watch::Sender::default(),
             confirmed_boot_ms: AtomicU64::new(NEVER),
+            cluster_offset_ms: AtomicI64::new(i64::MIN),
             limiter: Mutex::default(),
             rates: RateLimiter::default(),
             metrics: AuthMetrics::default(),
@@ -165,6 +168,11 @@ impl Authenticator {
         if self.confirmed_boot_ms.swap(requested_boot_ms, Relaxed) == NEVER {
             self.registry.send_modify(|registry| self.install(self.version(), registry));
         }
+    }
+
+    /// Records that the cluster time was `cluster_ms` at the monotonic time `boot_ms`.
+    pub fn set_cluster_time(&self, cluster_ms: u64, boot_ms: u64) {
+        self.cluster_offset_ms.store(cluster_ms.wrapping_sub(boot_ms).cast_signed(), Relaxed);
     }
 
     fn install(&self, version: u64, registry: &UserRegistry) {
@@ -357,7 +365,11 @@ impl Authenticator {
     }
 
     fn check_current(&self, caller: &Caller, now: Now) -> Result<(), Denied> {
-        if caller.is_expired(now.wall_ms) {
+        // The wall clock alone would extend the lifetime of a token that was created while a clock was ahead.
+        let has_passed = |cluster_ms| {
+            cluster_ms <= now.boot_ms.saturating_add_signed(self.cluster_offset_ms.load(Relaxed))
+        };
+        if caller.is_expired(now.wall_ms) || caller.expires_cluster_ms.is_some_and(has_passed) {
             Err(Denied::Expired)
         } else if caller.0.basis == Basis::Registry && !self.is_confirmed(now) {
             Err(Denied::Unconfirmed)

@@ -308,6 +308,22 @@ fn token_needs_matching_id_and_secret_and_expires() {
 }
 
 #[test]
+fn token_also_expires_by_the_cluster_time() {
+    let authenticator = authenticator();
+    let token = new_token(1, &[7; 32]);
+    let mut one = user("a", &format!("on >{}", token.expose()));
+    one.expires_ms = Some(86_400_000);
+    one.expires_cluster_ms = Some(5_000);
+    authenticator.confirm(0);
+    authenticator.update(5, registry(&[one]));
+    let caller = authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0)).unwrap();
+
+    authenticator.set_cluster_time(4_100, 100);
+    assert_eq!(authenticator.recheck(&caller, || Now::at(0, 999)), Ok(()));
+    assert_eq!(authenticator.recheck(&caller, || Now::at(0, 1_000)), Err(Denied::Expired));
+}
+
+#[test]
 fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
     let authenticator = authenticator();
     let token = new_token(1, &[7; 32]);

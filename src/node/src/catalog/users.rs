@@ -219,6 +219,9 @@ impl Users {
         if let Some(entry) = self.metadata.read_entry(users_key()).await? {
             self.learn(&entry)?;
         }
+        if let Some(cluster_ms) = self.metadata.cluster_time_ms() {
+            self.authenticator.set_cluster_time(cluster_ms, clock::boot_ms());
+        }
         self.authenticator.confirm(requested_ms);
         Ok(())
     }
