@@ -116,6 +116,27 @@ def test_leader_decides_whether_a_time_has_passed(skewed, execute):
             assert times == pytest.approx([expected] * 2, abs=0 if has_passed else 5000), writes[-1]
 
 
+@pytest.mark.parametrize("execute", [in_script_in_transaction, in_script_without_keys])
+def test_node_without_a_replica_does_not_use_its_own_clock(testbed, execute):
+    cluster = Cluster(testbed, size=4, groups=1)
+    clocks = {node.id: WallClock(node) for node in cluster.nodes}
+    cluster.start()
+
+    def without_replica():
+        return [node for node in cluster.nodes if gauge(node, "quorate_group_keys") is None]
+
+    wait_until("three nodes have a replica", lambda: len(without_replica()) == 1)
+    (outsider,) = without_replica()
+    assert outsider.replica(0)["leader"] != outsider.id
+    clocks[outsider.id].step(SKEW_S)
+
+    at_s = int(time.time()) + DISTANCE_S
+    with Connection(outsider.resp) as connection:
+        commands = [["SET", "key", "v", "EXAT", at_s], ["EXISTS", "key"]]
+        assert execute(connection, commands, "key")[-1] == 1
+        assert connection.call("EXPIRETIME", "key") == pytest.approx(at_s, abs=5)
+
+
 def test_restore_keeps_the_unix_times_of_fields(nodes):
     leader, follower, clocks = nodes
     now_ms = int(time.time()) * 1000

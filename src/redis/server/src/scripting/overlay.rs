@@ -26,6 +26,7 @@ use quorate_config::Consistency;
 use quorate_lua::limits::SCRIPT_TIME_MAX;
 use quorate_lua::{LimitExceeded, MemoryPolicy, ScriptHost};
 use quorate_node::limits::CLOCK_SKEW_MS_MAX;
+use quorate_node::metadata::META_GROUP;
 use quorate_node::{Delegation, ExpiryLock, Latches, OptimisticTxn, Read, ReadOk, TransferCharge};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX};
@@ -353,7 +354,9 @@ impl Overlay {
     /// Makes the commands run by the wall clock of a group's leader, if this node's clock differs from it.
     /// Otherwise this node would decide whether a Unix time has passed. No key may have been added yet.
     fn adopt_leader_clock(&mut self, group: GroupId) {
-        let replica = self.node.storage().replicas.get(group);
+        // The meta group stands in for a group that has no replica here, because every node has its log.
+        let replicas = &self.node.storage().replicas;
+        let replica = replicas.get(group).or_else(|| replicas.get(META_GROUP));
         let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };
 
         if let Some(skew_ms) = replica.clock_skew_ms()
