@@ -291,6 +291,7 @@ impl KeySpec {
             BeginSearch::Unknown => return None,
         };
         let Some(begin) = begin else { return Some(Vec::new()) };
+
         let (first, end, step) = match self.find {
             FindKeys::Range { last, step, limit } if last < 0 && limit > 1 => {
                 (begin, begin + (len - begin) / limit, step)
@@ -305,6 +306,7 @@ impl KeySpec {
             }
             FindKeys::Unknown => return None,
         };
+
         // If `numkeys` exceeds the number of arguments, the command has no keys.
         let range = if end <= len { first..end } else { 0..0 };
         Some(range.step_by(step.max(1) as usize).filter_map(|index| arg_at(args, index)).collect())

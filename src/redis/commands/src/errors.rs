@@ -73,8 +73,8 @@ pub fn is_wrong_type(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("WRONGTYPE "))
 }
 
-/// Returns the error that [`to_reply`] has turned into this text, as far as the text tells. Returns `None` if
-/// the command itself is at fault.
+/// Reconstructs the error from which [`to_reply`] has built this text, as far as the text allows.
+/// Returns `None` if the command itself is at fault.
 pub fn from_reply(text: &str) -> Option<Error> {
     // The beginning and the end of each text. A script can return any code after it has changed keys, so a
     // code alone does not suffice for a kind that invites a retry.

@@ -96,7 +96,7 @@ pub struct FillPlan {
     pub lease_ttl: Duration,
     /// How long to wait while another client has the lease.
     pub wait: Duration,
-    /// A value that is this close to its deadline is not fresh.
+    /// A value that is this close to its expiry time is not fresh.
     pub refresh: Duration,
 }
 

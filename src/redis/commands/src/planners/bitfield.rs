@@ -54,6 +54,7 @@ fn parse_overflow(arg: &[u8]) -> Result<Overflow, Value> {
 fn parse_ops(context: &Context, mut rest: &[Bytes]) -> Result<Vec<FieldOp>, Value> {
     let mut ops = Vec::new();
     let mut overflow = Overflow::Wrap;
+
     while let [arg, after @ ..] = rest {
         rest = match after {
             [mode, after @ ..] if is_keyword(arg, "overflow") => {
@@ -77,6 +78,7 @@ fn parse_ops(context: &Context, mut rest: &[Bytes]) -> Result<Vec<FieldOp>, Valu
             _ => return Err(syntax_error()),
         };
     }
+
     Ok(ops)
 }
 

@@ -111,11 +111,13 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(write_one(command, restore_reply))
 }
 
-/// Returns the command for a `Set` whose field deadlines, if it has any, are Unix times.
+/// Returns the command for a `Set` in which the expiry times of hash fields, if any, are Unix
+/// times.
 fn set_with_unix_field_deadlines(mut set: Set) -> Result<Command, Value> {
     let Some(earliest_ms) = set.content.field_deadline() else { return Ok(Command::Set(set)) };
-    // `Set` takes TTLs, but only the leader's clock can convert Unix times. The earliest field therefore gets
-    // a TTL of 1 ms, and the second command moves all deadlines to their Unix times.
+    // `Set` takes TTLs, but only the leader's clock can convert Unix times. The earliest field
+    // therefore gets a TTL of 1 ms, and the second command moves all expiry times to their Unix
+    // times.
     set.content.shift_field_deadlines(1 - earliest_ms.cast_signed());
     let align =
         OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };

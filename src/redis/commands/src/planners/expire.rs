@@ -49,7 +49,8 @@ fn parse_condition(options: &[Bytes]) -> Result<ExpireCondition, Value> {
         }
         (_, _, true, true) => Err(Value::err("GT and LT options at the same time are not compatible")),
         (true, ..) => Ok(ExpireCondition::WithoutDeadline),
-        // A key without a deadline counts as expiring last, so `GT` never matches it, with or without `XX`.
+        // A key without an expiry time counts as expiring last, so `GT` never matches it, with or
+        // without `XX`.
         (_, _, true, _) => Ok(ExpireCondition::Later),
         (_, true, _, true) => Ok(ExpireCondition::SoonerThanExisting),
         (_, _, _, true) => Ok(ExpireCondition::Sooner),

@@ -54,6 +54,7 @@ impl Glob {
         let mut segments = Vec::new();
         let mut segment = GlobSegment::default();
         let mut wildcards = 0;
+
         while let Some(token) = next_token(&mut pattern) {
             match token {
                 GlobToken::Byte(byte) => {
@@ -76,6 +77,7 @@ impl Glob {
                 }
                 GlobToken::Star => segments.push(std::mem::take(&mut segment)),
             }
+
             wildcards += 1;
             if wildcards > GLOB_WILDCARDS_MAX {
                 return Err(Value::err(format_args!(
@@ -83,6 +85,7 @@ impl Glob {
                 )));
             }
         }
+
         segments.push(segment);
         Ok(Self { segments })
     }

@@ -51,12 +51,14 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
     let count = count.ok_or_else(|| Value::err("invalid numkeys value"))? as usize;
     let (pairs, options) =
         rest.split_at_checked(2 * count).ok_or_else(|| Value::err("wrong number of key-value pairs"))?;
+
     let options = SetOptions::parse(options)?;
     if options.get || options.only.is_some() {
         return Err(syntax_error());
     }
     let expiry = options.expiry(context, "msetex")?;
     let condition = options.condition;
+
     // Each write repeats the condition, so that `NX` creates distributed locks as in `SET`. A second write of
     // the same key would fail that condition, so only its last value is written.
     let mut seen = BTreeSet::new();
@@ -67,9 +69,11 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
         }
     }
     commands.reverse();
+
     if commands.len() == 1 {
         return Ok(write_one(commands.remove(0), all_or_none));
     }
+
     let watched = if condition == Condition::None {
         Vec::new()
     } else {

@@ -49,14 +49,15 @@ fn pexpiretime(context: &Context, args: &[Bytes]) -> PlanResult {
     plan_deadline(context, args, TimeOrigin::UnixEpoch, |ms| ms)
 }
 
-/// The moment from which a reply counts the time until a deadline.
+/// The moment from which a reply counts the time until a key or field expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimeOrigin {
     Now,
     UnixEpoch,
 }
 
-/// Plans a command that returns a key's deadline. `in_unit` converts milliseconds to the unit of the reply.
+/// Plans a command that returns a key's expiry time. `in_unit` converts milliseconds to the unit of
+/// the reply.
 fn plan_deadline(
     context: &Context,
     args: &[Bytes],

@@ -43,14 +43,16 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
         (Value::Error(text), _) => line(out, b'-', text.as_bytes()),
         (Value::Int(number), _) => header(out, b':', *number),
         (Value::Bulk(bytes), _) => {
-            // Unlike `put_slice`, this is inlined.
+            // `extend_from_slice` is used here because it is inlined, and `put_slice` is not.
             out.extend_from_slice(header_in(&mut [0; HEADER_BYTES_MAX], b'$', bytes.len() as i64));
             out.extend_from_slice(bytes);
             out.extend_from_slice(b"\r\n");
         }
+
         (Value::Null, RespVersion::Resp2) => out.put_slice(b"$-1\r\n"),
         (Value::NullArray, RespVersion::Resp2) => out.put_slice(b"*-1\r\n"),
         (Value::Null | Value::NullArray, RespVersion::Resp3) => out.put_slice(b"_\r\n"),
+
         (Value::Set(values), RespVersion::Resp3) => aggregate(out, b'~', values, protocol),
         (Value::Push(values), RespVersion::Resp3) => aggregate(out, b'>', values, protocol),
         (Value::Several(values), _) => {
@@ -72,6 +74,7 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
                 put(out, other, protocol);
             }
         }
+
         (Value::Double(number), RespVersion::Resp2) => bulk(out, double(*number).as_bytes()),
         (Value::Double(number), RespVersion::Resp3) => line(out, b',', double(*number).as_bytes()),
         (Value::Bool(is), RespVersion::Resp2) => header(out, b':', i64::from(*is)),

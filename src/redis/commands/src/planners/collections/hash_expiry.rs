@@ -90,6 +90,7 @@ fn hexpire(context: &Context, args: &[Bytes], format: ExpiryFormat, command: &st
 fn parse_hexpire_options(mut options: &[Bytes]) -> Result<(&'static str, &[Bytes]), Value> {
     let mut conditions = Vec::new();
     let mut fields = None;
+
     while let [option, rest @ ..] = options {
         options = rest;
         if is_keyword(option, "fields") {
@@ -107,6 +108,7 @@ fn parse_hexpire_options(mut options: &[Bytes]) -> Result<(&'static str, &[Bytes
             conditions.push(condition.ok_or_else(|| unknown_argument(option))?);
         }
     }
+
     let fields = fields.ok_or_else(missing_fields)?;
     conditions.dedup();
     match conditions[..] {
@@ -144,10 +146,12 @@ impl<'a> Options<'a> {
         let (command, keyword, meaning) =
             if is_set { ("hsetex", "KEEPTTL", "keep") } else { ("hgetex", "PERSIST", "persist") };
         let mut parsed = Self::default();
+
         while let [option, rest @ ..] = options {
             options = rest;
             let format = ExpiryFormat::from_keyword(option);
             let condition = ["fnx", "fxx"].into_iter().find(|name| is_set && is_keyword(option, name));
+
             if is_keyword(option, "fields") {
                 if !parsed.fields.is_empty() {
                     return Err(repeated_fields());
@@ -177,6 +181,7 @@ impl<'a> Options<'a> {
                 parsed.expiry = Some(meaning.into());
             }
         }
+
         if parsed.fields.is_empty() { Err(missing_fields()) } else { Ok(parsed) }
     }
 }
@@ -187,18 +192,21 @@ fn on_fields(context: &Context, args: &[Bytes], command: &str) -> PlanResult {
     plan_parsed(command, context, name, parse_fields(rest))
 }
 
-/// Plans a read of deadlines. `in_unit` converts milliseconds to the unit of the reply.
+/// Plans a read of the expiry times of hash fields. `in_unit` converts milliseconds to the unit of
+/// the reply.
 fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) -> u64) -> PlanResult {
     let ([name], rest) = at_least(args)?;
     let call = match parse_fields(rest) {
         Ok(fields) => call("hdeadlines", fields)?,
         Err(error) => return plan_error(context, name, error),
     };
+
     let key = key(context, name)?;
     let mut reads = Few::from([(key.clone(), ValuePart::Call(call.clone()))]);
     if origin == TimeOrigin::UnixEpoch {
         reads.push((key, ValuePart::UnixTime));
     }
+
     let builder = ReadReplyBuilder::new(move |_, found| {
         let Some((found, others)) = found.split_first_mut() else { return unexpected_reply() };
         let unix_offset_ms = others.first().and_then(|found| found.entry.as_ref()?.unix_offset_ms());
@@ -207,6 +215,7 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
             Some(entry) => entry.call_reply(&call).ok(),
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
         };
+
         let convert = |deadline: i64| match u64::try_from(deadline) {
             Ok(deadline) => Value::Int(in_unit(deadline.saturating_add_signed(offset_ms)) as i64),
             Err(_) => Value::Int(deadline),

@@ -87,10 +87,12 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     let ([key], rest) = at_least(args)?;
     let key = key.clone();
     let options = SortOptions::parse(rest, may_store)?;
+
     Ok(StepsPlan::plan(move |call| {
         let elements = load_elements(call, key, &options)?;
         let elements = if options.keeps_order { elements } else { sort_elements(call, elements, &options)? };
         let elements = options.apply_limit(elements);
+
         let mut columns = Vec::new();
         let mut budget = ReplyBudget::default();
         for pattern in &options.get {
@@ -100,14 +102,17 @@ fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
             }
             columns.push(column);
         }
+
         let results: Vec<Option<Bytes>> = if columns.is_empty() {
             elements.into_iter().map(Some).collect()
         } else {
             (0..elements.len()).flat_map(|at| columns.iter().map(move |column| column[at].clone())).collect()
         };
+
         let Some(target) = options.target else {
             return Ok(Value::Array(results.into_iter().map(Value::bulk_or_null).collect()));
         };
+
         call("del", vec![target.clone()])?;
         if results.is_empty() {
             return Ok(Value::Int(0));
@@ -191,26 +196,31 @@ fn lookup_pattern(
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
         return Ok(vec![None; elements.len()]);
     };
+
     let prefix = &pattern[..star];
     let suffix = &pattern[star + 1..];
     let arrow = suffix.windows(2).position(|bytes| bytes == b"->").filter(|at| at + 2 < suffix.len());
     let (suffix, field) = arrow.map_or((suffix, None), |at| (&suffix[..at], Some(&suffix[at + 2..])));
+
     let mut keys = Vec::new();
     let mut budget = ReplyBudget::default();
     for element in elements {
         budget.charge(prefix.len() + element.len() + suffix.len()).map_err(Value::err)?;
         keys.push(Bytes::from([prefix, element, suffix].concat()));
     }
+
     // A key above the length limit does not exist, which is not an error here.
     let is_valid = |key: &Bytes| key.len() <= KEY_BYTES_MAX;
     let valid: Vec<Bytes> = keys.iter().filter(|key| is_valid(key)).cloned().collect();
     if valid.is_empty() {
         return Ok(vec![None; elements.len()]);
     }
+
     // Fetches all keys in one read.
     let Value::Array(values) = call("mget", valid)? else { return Err(syntax_error()) };
     let mut values = values.into_iter();
     let field = field.map(Bytes::copy_from_slice);
+
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {
         let value = match &field {

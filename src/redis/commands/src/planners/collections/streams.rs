@@ -244,6 +244,7 @@ impl StreamArguments {
                 "The {option} option is only supported by XREADGROUP. You called XREAD instead."
             ))
         };
+
         loop {
             rest = match rest {
                 [arg, streams @ ..] if is_keyword(arg, "streams") && !streams.is_empty() => {
@@ -268,6 +269,7 @@ impl StreamArguments {
                     self.block = Some(Duration::from_millis(ms));
                     after
                 }
+
                 [arg, _, _, ..] if is_keyword(arg, "group") && !is_xreadgroup => {
                     return Err(only_in_xreadgroup("GROUP"));
                 }
@@ -282,6 +284,7 @@ impl StreamArguments {
                     self.no_ack = true;
                     after
                 }
+
                 _ => return Err(syntax_error()),
             };
         }
@@ -315,6 +318,7 @@ pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
 fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
     let StreamArguments { count, streams, .. } = StreamArguments::from_args(args, false)?;
     let count = Bytes::from(count.to_string());
+
     let mut reads = Few::new();
     let mut builders = Vec::new();
     for (key, id) in &streams {
@@ -328,6 +332,7 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
         reads.extend(own);
         builders.push(builder);
     }
+
     let builder = ReadReplyBuilder::new(move |context, results| {
         let mut found = Vec::new();
         let mut budget = ReplyBudget::default();
@@ -336,6 +341,7 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
             if let Err(error) = reply.charge(&mut budget) {
                 return Value::err(error);
             }
+
             match reply {
                 failed @ Value::Error(_) => return failed,
                 _ if id == ">" => {
@@ -349,6 +355,7 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
                 _ => {}
             }
         }
+
         entries_by_stream(found)
     });
     Ok(Plan::Read { reads, builder })

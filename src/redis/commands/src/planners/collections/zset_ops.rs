@@ -100,6 +100,7 @@ fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> Plan
         SetOperation::Difference => "zdiff",
     };
     let (names, rest) = sources(args, name)?;
+
     // Redis checks the types of the keys before the options.
     let options = CombineOptions::parse(rest, names.len(), operation, false);
     read_sets(context, names, CollectionKind::SortedSet, move |sets| {
@@ -107,15 +108,18 @@ fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> Plan
             Ok(options) => options,
             Err(error) => return error,
         };
+
         let mut members: Vec<_> = options.combination.members(&sets).collect();
         let mut budget = ReplyBudget::default();
         if let Err(error) = members.iter().try_for_each(|(member, _)| budget.charge(member.len())) {
             return Value::err(error);
         }
+
         // Adding 0 makes -0 equal to 0.
         members.sort_by(|(one, score), (other, other_score)| {
             (score + 0.0).total_cmp(&(other_score + 0.0)).then_with(|| one.cmp(other))
         });
+
         let members = members
             .into_iter()
             .map(|(member, score)| (Value::Bulk(Bytes::copy_from_slice(member)), Value::Double(score)));

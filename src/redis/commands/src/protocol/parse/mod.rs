@@ -201,6 +201,7 @@ impl Parser {
                         self.searched = 0;
                         return Ok(Some(frame));
                     }
+
                     let Some(count) = self.count(buffer)? else { return Ok(None) };
                     if count > 0 {
                         self.partial = Some(Multibulk::new(count, &self.limits));
@@ -212,6 +213,7 @@ impl Parser {
                     inline => inline,
                 },
             };
+
             return Ok(frame);
         }
     }
