@@ -11,6 +11,7 @@ use super::library_helpers::{LuaCall, function};
 pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     type Unary = fn(u32) -> u32;
     type Binary = fn(u32, u32) -> u32;
+
     let unary: [(&str, Unary); 3] =
         [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", u32::swap_bytes)];
     let folds: [(&str, Binary); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
@@ -21,6 +22,7 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
         ("rol", u32::rotate_left),
         ("ror", u32::rotate_right),
     ];
+
     let bit = lua.create_table()?;
     for (name, apply) in unary {
         bit.set(name, function(lua, move |call| Ok(apply(bits(call, 1)?).cast_signed()))?)?;
@@ -33,6 +35,7 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
         bit.set(name, function(lua, shift)?)?;
     }
     bit.set("tohex", function(lua, tohex)?)?;
+
     Ok(bit)
 }
 

@@ -36,6 +36,7 @@ pub(super) fn command_args(
             ))
         })
     };
+
     let mut arguments = Vec::new();
     for value in values {
         let number = match value.map_err(Value::err)? {
@@ -55,9 +56,11 @@ pub(super) fn command_args(
             LuaValue::Number(number) => format_significant(number, EXACT_DIGITS),
             _ => return Err(Value::err("Lua redis lib command arguments must be strings or integers")),
         };
+
         charge(number.len())?;
         arguments.push(number.into());
     }
+
     if arguments.is_empty() {
         return Err(Value::err("Please specify at least one argument for this redis lib call"));
     }
@@ -94,12 +97,14 @@ impl ReplyToLua<'_> {
         let is_resp3 = self.is_resp3;
         check_deadline(lua)?;
         self.budget.charge(payload_bytes(value)).map_err(mlua::Error::external)?;
+
         let tagged = |name: &str, value: LuaValue| {
             let table = lua.create_table()?;
             table.set(name, value)?;
             Ok(LuaValue::Table(table))
         };
         let string = |bytes: &[u8]| lua.create_string(bytes).map(LuaValue::String);
+
         match value {
             Value::Simple(text) => tagged("ok", string(text.as_bytes())?),
             Value::Status(text) => tagged("ok", string(text.as_bytes())?),
@@ -113,6 +118,7 @@ impl ReplyToLua<'_> {
             Value::Double(number) if is_resp3 => tagged("double", LuaValue::Number(*number)),
             Value::Double(number) => string(double(*number).as_bytes()),
             Value::Verbatim(text) => string(text.as_bytes()),
+
             Value::Set(members) if is_resp3 => {
                 let set = lua.create_table()?;
                 for member in members {
@@ -203,12 +209,14 @@ impl ResultToReply<'_> {
         if let Some(status) = self.text_field(table, "ok")? {
             return Ok(Value::Status(status));
         }
+
         self.charge(0)?;
         match table.raw_get("double")? {
             LuaValue::Number(number) => return Ok(Value::Double(number)),
             LuaValue::Integer(number) => return Ok(Value::Double(number as f64)),
             _ => {}
         }
+
         if let LuaValue::Table(map) = table.raw_get("map")? {
             let mut pairs = Vec::new();
             for pair in map.pairs::<LuaValue, LuaValue>() {
@@ -219,6 +227,7 @@ impl ResultToReply<'_> {
             pairs.shrink_to_fit();
             return Ok(Value::Map(pairs));
         }
+
         let mut items = Vec::new();
         if let LuaValue::Table(set) = table.raw_get("set")? {
             for pair in set.pairs::<LuaValue, LuaValue>() {
@@ -227,6 +236,7 @@ impl ResultToReply<'_> {
             items.shrink_to_fit();
             return Ok(Value::Set(items));
         }
+
         while let Some(item) = table.raw_get::<Option<LuaValue>>(items.len() + 1)? {
             items.push(self.value(&item, depth + 1)?);
         }

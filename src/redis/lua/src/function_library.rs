@@ -73,13 +73,16 @@ pub(super) fn functions(
             "ERR the library has {count} functions: the limit is {LIBRARY_FUNCTIONS_MAX}; split it"
         )));
     }
+
     let mut functions = BTreeMap::new();
     let mut text_bytes = 0;
     for at in 1..=count {
         let arguments: Table = registered.raw_get(at)?;
         let name: LuaString = arguments.raw_get("function_name")?;
         let description: Option<LuaString> = arguments.raw_get("description")?;
-        // The code can compute texts that are far longer than itself.
+
+        // The library's code can compute names and descriptions that are far longer than the code
+        // itself, so their total size has its own limit.
         text_bytes += name.as_bytes().len() + description.as_ref().map_or(0, |text| text.as_bytes().len());
         if text_bytes > SCRIPT_BYTES_MAX {
             return Err(registration_error(format_args!(
@@ -89,6 +92,7 @@ pub(super) fn functions(
         if !is_valid_name(&name.as_bytes()) {
             return Err(registration_error(format_args!("ERR {INVALID_NAME}")));
         }
+
         let function = FunctionInfo {
             name: name.to_string_lossy(),
             description: description.map(|text| text.to_string_lossy()),
@@ -98,6 +102,7 @@ pub(super) fn functions(
             return Err(registration_error("ERR Function already exists in the library"));
         }
     }
+
     Ok(functions)
 }
 

@@ -76,10 +76,12 @@ impl Prototype {
     /// values. Lua creates each table in an unused register, so one pass finds every copy of it, even in a
     /// loop.
     fn shares_only_immutable_values(&self) -> bool {
-        // An operand from 256 on is a constant.
+        // Both arrays are indexed by operand. Operands from 256 on refer to constants, not to
+        // registers.
         let mut is_table = [false; 512];
         let mut is_builtin = [false; 512];
         let mut at = 0;
+
         while let Some(&Instruction { opcode, a, b, c }) = self.code.get(at) {
             match opcode {
                 NEWTABLE => is_table[a] = true,
@@ -97,12 +99,14 @@ impl Prototype {
                 RETURN | FORLOOP | FORPREP | SETLIST | CLOSE => {}
                 _ => return false,
             }
+
             // Only a field of a global variable is certain not to call back into the library, as `("").gsub`
             // could.
             let follows_global = |before: &Instruction| before.opcode == GETGLOBAL && before.a == b;
             is_builtin[a] = opcode == GETTABLE && self.code[..at].last().is_some_and(follows_global);
             at += 1;
         }
+
         true
     }
 }

@@ -143,6 +143,7 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
         let reason = format!("Start offset {} greater than input length {}.", offset as i32, text.len());
         return Err(call.error(reason));
     };
+
     let unpacks_all = offset == 0 && limit == 0;
     let mut input = PackedInput { call, rest, steps: call.steps() };
     let mut values = Vec::new();
@@ -153,6 +154,7 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
         }
         values.push(input.value()?);
     }
+
     if !unpacks_all {
         let next = if input.rest.is_empty() { -1 } else { (text.len() - input.rest.len()) as i64 };
         values.insert(0, Value::Integer(next));
@@ -201,6 +203,7 @@ impl<'a> PackedInput<'a> {
         let code = self.unsigned(1)? as u8;
         let table =
             |is_map, length| Ok(Header::Table { is_map, values: if is_map { 2 * length } else { length } });
+
         Ok(Header::Value(match code {
             ..=0x7f => Value::Integer(code.into()),
             0x80..=0x8f => return table(true, u64::from(code & 0xf)),

@@ -168,12 +168,14 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
     if !matches!(type_name(call.value(3)), "number" | "string" | "table" | "function") {
         return Err(call.argument_error(3, "string/function/table expected"));
     }
+
     let (pattern, is_anchored) = anchored(&pattern);
     let mut matcher = Matcher::new(call, &text, pattern);
     let mut output = call.output(callbacks.pending_bytes.get());
     let mut at = 0;
     let mut copied = 0;
     let mut count = 0;
+
     while count < count_max {
         let end = matcher.end_of_match(at)?;
         if let Some(end) = end {
@@ -182,11 +184,14 @@ fn gsub(call: &LuaCall, callbacks: &Callbacks) -> mlua::Result<(LuaString, i32)>
             matcher.replace((at, end), &mut output, callbacks)?;
             copied = end;
         }
+
+        // Advance by one byte if there was no match or an empty one, so that the loop ends.
         at = end.filter(|end| *end > at).unwrap_or(at + 1);
         if is_anchored || at > text.len() {
             break;
         }
     }
+
     output.add(&text[copied..])?;
     Ok((output.finish()?, count))
 }

@@ -120,7 +120,8 @@ impl Script {
         let sha = sha1_hex(text);
         let mut is_read_only = false;
         let mut memory_policy = MemoryPolicy::UntilFirstWrite;
-        // Copied, because the argument shares the buffer it was read into.
+        // Copy the text, so that the script does not retain the whole buffer that the argument was
+        // read into.
         let text = Bytes::copy_from_slice(text);
         let mut code = text.clone();
         if text.starts_with(b"#!") {

@@ -95,12 +95,14 @@ impl JsonDecoder<'_> {
                 JsonToken::Punctuation(mark @ (b'{' | b'[')) => mark,
                 token => return Err(self.unexpected("value", &token)),
             };
+
             let depth = open.len() + 1;
             if depth > DEPTH_MAX.min(self.settings.decode_depth as usize) {
                 let reason =
                     format!("Found too many nested data structures ({depth}) at character {}", self.at);
                 return Err(self.call.error(reason));
             }
+
             let table = self.call.lua.create_table()?;
             token = self.next()?;
             let key = match (mark, &token) {

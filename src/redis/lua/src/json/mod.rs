@@ -1,4 +1,9 @@
-//! The `cjson` library, with the same results and errors as in Redis (lua-cjson 2.1, `lua_cjson.c`).
+//! The `cjson` library for Lua scripts, with the same results and errors as in Redis (lua-cjson
+//! 2.1, `lua_cjson.c`).
+//!
+//! This file has the library's settings and its encoder. The encoder keeps nested tables on an
+//! explicit stack instead of using recursion, so that deep nesting cannot overflow the thread's
+//! stack.
 
 mod decode;
 
@@ -9,12 +14,14 @@ use mlua::{Function, IntoLuaMulti, Lua, LuaString, Table, Value};
 use self::decode::decode;
 use super::library_helpers::{LuaCall, LuaOutput, function, type_name};
 
-/// The hard limit on nesting depth, regardless of a script's settings. In Redis, Lua's stack overflows at
-/// 4,000.
+/// The hard limit on the nesting depth of JSON values, which applies even if a script sets a higher
+/// one. In Redis, Lua's stack overflows at a depth of 4,000.
 const DEPTH_MAX: usize = 3_000;
 
-/// The `cjson` settings that scripts can change. They are stored as Lua application data; if absent, the
-/// defaults apply.
+/// The `cjson` settings that scripts can change. They are stored as application data of the Lua
+/// state, which has none until a script calls a settings function. The defaults apply until then.
+///
+/// The `usize` fields are enumerated options: 0 is `off`, 1 is `on` and 2 is `null`.
 #[derive(Clone, Copy)]
 pub(super) struct JsonSettings {
     /// Whether an excessively sparse array is encoded as an object instead of failing.
@@ -64,8 +71,9 @@ impl JsonSettings {
 /// Fails if Lua is out of memory.
 pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    // These functions capture no Lua value: Rust can reference few, and `cjson.new` creates any number of
-    // libraries.
+
+    // These functions must not capture a Lua value. Rust code can keep only a limited number of
+    // references to Lua values, and a script can create any number of libraries with `cjson.new`.
     library.set("encode", function(lua, encode)?)?;
     library.set("decode", function(lua, decode)?)?;
     library.set("new", lua.create_function(|lua, ()| table(lua))?)?;
@@ -73,11 +81,13 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     library.set("_NAME", "cjson")?;
     library.set("_VERSION", "2.1.0")?;
     add_settings(lua, &library)?;
+
     Ok(library)
 }
 
 fn add_settings(lua: &Lua, library: &Table) -> mlua::Result<()> {
     type Field<T> = fn(&mut JsonSettings) -> &mut T;
+
     let limits: [(&str, i32, Field<i32>); 3] = [
         ("encode_max_depth", i32::MAX, |all| &mut all.encode_depth),
         ("decode_max_depth", i32::MAX, |all| &mut all.decode_depth),
@@ -86,6 +96,7 @@ fn add_settings(lua: &Lua, library: &Table) -> mlua::Result<()> {
     for (name, max, field) in limits {
         library.set(name, setting(lua, 1, move |call, all| limit(call, 1, 1..=max, field(all)))?)?;
     }
+
     let choices: [(&str, &[&str], Field<usize>); 3] = [
         ("encode_invalid_numbers", &["off", "on", "null"], |all| &mut all.encode_invalid),
         ("decode_invalid_numbers", &["off", "on"], |all| &mut all.decode_invalid),
@@ -94,6 +105,7 @@ fn add_settings(lua: &Lua, library: &Table) -> mlua::Result<()> {
     for (name, names, field) in choices {
         library.set(name, setting(lua, 1, move |call, all| choice(call, names, field(all)))?)?;
     }
+
     let sparse = |call: &LuaCall, all: &mut JsonSettings| {
         let convert = choice(call, &["off", "on"], &mut all.sparse_convert)?;
         let ratio = limit(call, 2, 0..=i32::MAX, &mut all.sparse_ratio)?;
@@ -112,6 +124,7 @@ fn setting<R: IntoLuaMulti>(
         if call.count() > args_max {
             return Err(call.argument_error(args_max + 1, "found too many arguments"));
         }
+
         let mut settings = JsonSettings::of(call.lua);
         let current = change(call, &mut settings)?;
         call.lua.set_app_data(settings);
@@ -131,7 +144,9 @@ fn limit(call: &LuaCall, at: usize, range: RangeInclusive<i32>, setting: &mut i3
     Ok(*setting)
 }
 
-/// Sets an enumerated option. `false` and `true` select its first two values.
+/// Sets an enumerated option to the first argument of `call`, unless that is `nil`, and returns the
+/// option's current value. The argument is one of `names`, or `false` or `true` for the first two
+/// of them.
 fn choice(call: &LuaCall, names: &[&str], setting: &mut usize) -> mlua::Result<Value> {
     match call.value(1) {
         Value::Nil => {}
@@ -153,9 +168,11 @@ fn encode(call: &LuaCall) -> mlua::Result<LuaString> {
     if call.count() != 1 {
         return Err(call.argument_error(1, "expected 1 argument"));
     }
+
     let settings = JsonSettings::of(call.lua);
     let next = &call.lua.globals().get("next")?;
     let mut encoder = Encoder { call, next, settings, output: call.output(0), open: Vec::new() };
+
     encoder.value(call.value(1))?;
     while let Some(open) = encoder.open.pop() {
         encoder.item(open)?;
@@ -165,7 +182,8 @@ fn encode(call: &LuaCall) -> mlua::Result<LuaString> {
 
 struct Encoder<'a> {
     call: &'a LuaCall<'a>,
-    /// Lua's `next` function. A Rust iterator would borrow its table, which `open` must own.
+    /// Lua's `next` function, with which the encoder iterates over objects. A Rust iterator would
+    /// borrow the table, so it could not be stored beside the table in `open`.
     next: &'a Function,
     settings: JsonSettings,
     output: LuaOutput<'a>,
@@ -181,7 +199,8 @@ enum OpenTable {
 }
 
 impl Encoder<'_> {
-    /// Writes a value as JSON. For a table, writes only the opening; its items follow later.
+    /// Writes a value as JSON. For a table, writes only the opening bracket and pushes the table
+    /// onto `open`. [`Self::item`] then writes its items.
     fn value(&mut self, value: &Value) -> mlua::Result<()> {
         match value {
             Value::Nil => self.output.add(b"null"),
@@ -204,8 +223,11 @@ impl Encoder<'_> {
         if depth > DEPTH_MAX.min(self.settings.encode_depth as usize) {
             return Err(self.call.error(format_args!("Cannot serialise, excessive nesting ({depth})")));
         }
-        // Iterating over a table that once had millions of items is slow even if it is now empty.
+
+        // Check the script's time limit for each table. Iterating over a table that once had
+        // millions of items is slow even if it is now empty.
         self.output.steps.check_time()?;
+
         let length = self.array_length(&table)?;
         if length > 0 {
             self.open.push(OpenTable::Array(table, 0, length));
@@ -216,7 +238,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// Returns the length of a Lua table that is an array, or at most 0 for any other table.
+    /// Returns the highest index of a Lua table that is encoded as an array. Returns 0 or a
+    /// negative number for a table that is encoded as an object.
     fn array_length(&mut self, table: &Table) -> mlua::Result<i32> {
         let mut length = 0;
         let mut items = 0_i32;
@@ -231,6 +254,7 @@ impl Encoder<'_> {
             }
             items = items.wrapping_add(1);
         }
+
         let JsonSettings { sparse_convert, sparse_ratio, sparse_safe, .. } = self.settings;
         if sparse_ratio == 0 || length <= sparse_safe || length <= items.wrapping_mul(sparse_ratio) {
             return Ok(length);
@@ -242,7 +266,8 @@ impl Encoder<'_> {
         }
     }
 
-    /// Writes the next item of a table, or closes it.
+    /// Writes the next item of a table and pushes the table back onto `open`. If no item is left,
+    /// writes the closing bracket.
     fn item(&mut self, open: OpenTable) -> mlua::Result<()> {
         match open {
             OpenTable::Array(_, last, length) if last == length => self.output.add(b"]"),
@@ -258,6 +283,7 @@ impl Encoder<'_> {
                 if key.is_nil() {
                     return self.output.add(b"}");
                 }
+
                 self.separate(is_first)?;
                 self.key(&key)?;
                 self.open.push(OpenTable::Object(table, key));
@@ -320,6 +346,7 @@ pub(super) fn format_significant(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return number.to_string();
     }
+
     let scientific = format!("{number:.*e}", digits - 1);
     let (fraction, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
@@ -330,6 +357,7 @@ pub(super) fn format_significant(number: f64, digits: usize) -> String {
             text.to_owned()
         }
     };
+
     if (-4..digits as i32).contains(&exponent) {
         return without_zeros(&format!("{number:.*}", (digits as i32 - 1 - exponent) as usize));
     }
