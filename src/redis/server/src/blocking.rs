@@ -153,6 +153,7 @@ pub(crate) fn after_attempt(
     if !reply.is_null() && !errors::is_retryable(&reply) && !is_other_type {
         return AttemptOutcome::Finished(reply);
     }
+
     let mut blocked = previous.unwrap_or_else(|| {
         // With two keys, the second is the destination, so only the first is waited on.
         let sources = if spec.keys == KeyPositions::TWO { 1 } else { usize::MAX };
@@ -174,6 +175,7 @@ pub(crate) fn after_attempt(
         }
     });
     blocked.attempted_at = attempted_at;
+
     match blocked.final_reply {
         Some(last) => AttemptOutcome::Finished(last),
         None => AttemptOutcome::Blocked(Box::new(blocked)),

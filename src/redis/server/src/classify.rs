@@ -53,6 +53,7 @@ pub(crate) fn classify(
     charge: &mut MemoryCharge,
 ) -> Route {
     let is_remote = |key: &Key| node.group_of(key).is_ok_and(|group| !node.storage().has_replica(group));
+
     match plan {
         Plan::Immediate(_) => Route::Shared,
         Plan::Read { .. } if spec.keys == KeyPositions::STREAMS => Route::Blocking,
@@ -68,16 +69,19 @@ pub(crate) fn classify(
         }
         Plan::Write { commands, .. } => {
             if spec.has(Property::SlowToPlan) {
-                // The value also exists in its encoded form while it is proposed.
+                // The value is charged twice, because it also exists in its encoded form while it
+                // is proposed.
                 charge.set(charge.bytes() + 2 * commands.iter().map(Command::bytes).sum::<usize>());
             }
+
             match &commands[..] {
                 [moved @ Command::MoveMember(_)]
                     if node.spans_groups(moved.keys()) && moved.keys().any(is_remote) =>
                 {
                     Route::Overlay
                 }
-                // If the log rejects it, it moves to an overlay, and no later command may have overtaken it.
+                // If the state machine rejects this write as too costly, it is repeated on an
+                // overlay. It runs alone, so that no later command can overtake it.
                 [write] if write.may_be_too_costly() => Route::Alone,
                 _ if block_timeout(spec, arguments).is_some() => Route::Blocking,
                 writes if writes.iter().any(has_conditions) => Route::Conditional,

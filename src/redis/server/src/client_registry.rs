@@ -192,6 +192,7 @@ impl RespClient {
         };
         let [channels, patterns, shards] = self.subscriptions.each_ref().map(|count| count.load(Relaxed));
         let [library, version] = self.library.lock().clone();
+
         let mut line = format!("id={id} addr={addr} laddr={local} fd=-1 name={}", text(&self.name.lock()));
         // Writing to a string cannot fail.
         let _ = write!(

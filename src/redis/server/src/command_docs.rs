@@ -65,6 +65,7 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
     for spec in specs {
         groups.entry(spec.group).or_default().insert(spec.name, spec);
     }
+
     let mut text = HEAD.to_owned();
     for (group, specs) in groups {
         let _ = write!(
@@ -77,16 +78,19 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
             text += &row(spec);
         }
     }
+
     text += "\n## Unsupported commands\n\nThese return `ERR unknown command`, followed by the reason.\n\n| | Commands | Reason |\n|---|---|---|\n";
     for family in UNSUPPORTED {
         let names = family.commands.iter().map(|name| markdown(name)).collect::<Vec<_>>();
         let _ = writeln!(text, "| {} | {} | {} |", family.name, names.join(", "), family.reason);
     }
+
     text += "\nThese subcommands are not supported either. Use `quorate node` and \
              `quorate group` to change the cluster.\n\n| Command | Subcommands |\n|---|---|\n";
     for (command, subcommands) in missing_subcommands() {
         let _ = writeln!(text, "| {} | {} |", markdown(command), subcommands.join(", "));
     }
+
     text
 }
 

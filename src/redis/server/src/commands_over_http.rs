@@ -84,9 +84,11 @@ fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
         if !spec.accepts_arity(frame.len()) {
             continue;
         }
+
         let remedy = match spec.name {
             "quit" | "reset" => Some("needs a connection; end the request instead"),
-            // The replies are converted from RESP2.
+            // The JSON results are converted from RESP2 replies, so the protocol must stay at
+            // version 2.
             "hello" if arguments.first().is_some_and(|version| version != "2") => {
                 Some("cannot change the protocol over HTTP; use the Redis port for RESP3")
             }
@@ -111,6 +113,8 @@ fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
         if let Some(remedy) = remedy {
             return Some(format!("{} {remedy}", spec.name.to_uppercase()));
         }
+
+        // Track the state of the transaction, because the request must not end inside one.
         match spec.name {
             "multi" => is_in_multi = true,
             "watch" => is_watching = true,
@@ -119,6 +123,7 @@ fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
             _ => {}
         }
     }
+
     if is_in_multi && !is_transaction {
         return Some(
             "MULTI needs EXEC in the same request; send the commands to /v1/redis/multi-exec".into(),

@@ -111,6 +111,7 @@ impl LargeReply {
             self.charge.set(next.len());
             elements = Some(next);
         }
+
         let mut encoder = std::mem::take(&mut self.encoder);
         let total = self.total.take();
         let encode = move || {
@@ -125,6 +126,7 @@ impl LargeReply {
         let Some((encoder, piece)) = blocking::compute(encode).await else {
             return Err(Error::internal("a piece of a reply is corrupt").without_outcome());
         };
+
         self.encoder = encoder;
         // The connection charges the piece from here on.
         self.charge.set(self.charge.bytes().saturating_sub(piece.len()));

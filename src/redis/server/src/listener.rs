@@ -101,6 +101,7 @@ impl Resp {
         let acceptor = ClientAcceptor { tls, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
         let (stopping, watcher) = watch::channel(None);
         let mut connections = JoinSet::new();
+
         let admission = match listener_kind {
             ListenerKind::Standalone => &self.shared.standalone_admission,
             ListenerKind::Cluster => &self.shared.cluster_admission,
@@ -112,6 +113,7 @@ impl Resp {
             let Some((ticket, displaced)) = admission.admit() else {
                 return reject(&stream, &acceptor, &self.shared);
             };
+
             let acceptor = acceptor.clone();
             let shared = self.shared.clone();
             let stopping = watcher.clone();
@@ -124,6 +126,7 @@ impl Resp {
                 }
             });
         };
+
         let sampling = sample_rates(&self.shared);
         let following = follow_users(&self.shared);
         tokio::pin!(stop, sampling, following);
@@ -136,10 +139,13 @@ impl Resp {
                 stream = accept(&listener, PROTOCOL) => admit(stream.into(), &mut connections),
             }
         }
+
         for stream in close(listener) {
             admit(stream.into(), &mut connections);
         }
-        // Connections stop reading halfway, which leaves time to finish the commands that they have read.
+
+        // Connections stop reading after half of the grace period, which leaves time to finish the
+        // commands that they have read.
         stopping.send_replace(Some(Instant::now() + grace_period / 2));
         finish(connections, grace_period, PROTOCOL).await;
         Ok(())
@@ -189,8 +195,8 @@ fn reject(stream: &Stream, acceptor: &ClientAcceptor, shared: &RespShared) {
     }
 }
 
-/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that
-/// calls `serve`.
+/// Completes the TLS handshake, if any, and serves the connection. The future is boxed, so that the
+/// code for requests is compiled in this crate, and not in each one that calls `serve`.
 fn handshake_and_serve(
     stream: Stream,
     ticket: Ticket,
@@ -212,14 +218,17 @@ fn handshake_and_serve(
             _ = stopping.wait_for(Option::is_some) => None,
         };
         let Some(stream) = accepted else { return };
+
         shared.metrics.accepted.fetch_add(1, Relaxed);
         shared.metrics.open.fetch_add(1, Relaxed);
         let _open = OpenConnectionGuard(shared.clone());
+
         tokio::select! {
             biased;
             () = shared.starting.hold_request() => {}
             _ = stopping.wait_for(Option::is_some) => {}
         }
+
         if let Err(error) = connection::serve(stream, ticket, listener_kind, shared, stopping).await {
             tracing::debug!(%error, "Redis connection closed with an error");
         }

@@ -34,6 +34,7 @@ pub(crate) fn report(
         // The arguments of an unknown command, such as a misspelled `AUTH`, may be secret.
         let Some(entry) = command_table::find(&frame[0]) else { continue };
         let Some(called) = entry.spec.resolve(&frame[1..]) else { continue };
+
         let has_flag =
             |flag| command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&flag));
         let may_have_secrets = has_flag("no_auth");
@@ -41,6 +42,9 @@ pub(crate) fn report(
         if is_admin || !(is_authenticated || may_have_secrets) {
             continue;
         }
+
+        // A monitor sees either the whole command or only its name. Each form is formatted at most
+        // once.
         let name_len = 1 + usize::from(called.name != entry.spec.name);
         let mut lines: [Option<Bytes>; 2] = [None, None];
         for mailbox in &mailboxes {
@@ -53,6 +57,7 @@ pub(crate) fn report(
                 .get_or_insert_with(|| format_line(context.wall_ms, context.namespace, addr, frame, visible));
             mailbox.put(PushMessage::Monitored(line.clone()));
         }
+
         // Within a transaction, the following commands of the run are for the selected database.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Select)) {
             context.namespace = parse_select(&context, &frame[1..]).unwrap_or(context.namespace);

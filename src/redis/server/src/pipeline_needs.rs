@@ -104,7 +104,7 @@ impl<'a> NeedsCollector<'a> {
         match entry.kind {
             CommandKind::Data(_) if is_slow_to_plan(entry.spec, arguments) => self.add_named_keys(frame),
             CommandKind::Data(command) => match command.plan(&self.context, arguments) {
-                // Some commands that can write only read with these arguments.
+                // A command that can write may only read, depending on its arguments.
                 Ok(plan @ (Plan::Read { .. } | Plan::Immediate(_))) => return self.add_plan(&plan, frame),
                 Ok(plan) => self.add_plan(&plan, frame),
                 Err(_) => return,
@@ -121,6 +121,7 @@ impl<'a> NeedsCollector<'a> {
         match command {
             ServerCommand::Eval(_) => self.add_named_keys(frame),
             ServerCommand::CacheInvalidate => self.add_all_groups(false),
+
             ServerCommand::Watch if self.queued.is_none() => {
                 self.needs.commands += 1;
                 self.add_named_keys(frame);
@@ -138,6 +139,7 @@ impl<'a> NeedsCollector<'a> {
                 self.queued = None;
                 self.watched.clear();
             }
+
             ServerCommand::Select => {
                 self.context.namespace =
                     parse_select(&self.context, &frame[1..]).unwrap_or(self.context.namespace);

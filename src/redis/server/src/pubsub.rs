@@ -189,7 +189,8 @@ impl Mailbox {
         let account = &self.client.account;
         let counted = message.queued_bytes();
         let queued_bytes = self.bytes.fetch_add(counted, Relaxed) + counted;
-        // A later message must not follow one that was dropped.
+        // A closed client gets no further messages, so that it never receives one after a dropped
+        // one.
         if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() || self.client.is_closed() {
             return self.client.close();
         }

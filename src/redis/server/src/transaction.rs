@@ -90,11 +90,13 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
     if call.session.queue.is_some() {
         return Err(Value::err("WATCH inside MULTI is not allowed"));
     }
+
     // A key above the length limit is never stored, so it cannot change.
     let keys = call.arguments.iter().filter_map(|key| Key::new(call.context.namespace, key).ok());
     let mut keys: BTreeSet<Key> = keys.collect();
     // A key that is already watched keeps the version it had when it was first watched.
     keys.retain(|key| !call.session.watched.contains(key));
+
     let bytes = call.session.watched.bytes() + keys.iter().map(WatchedKeys::bytes_of).sum::<usize>();
     if bytes > RESP_WATCHED_BYTES_MAX {
         return Err(Value::err(format_args!(
@@ -102,9 +104,11 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Value, Value> {
              or call UNWATCH"
         )));
     }
+
     let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let reads = keys.iter().map(read).collect();
     let found = call.node.read_many(reads, Instant::now() + call.node.request_timeout()).await;
+
     let mut failed = Ok(());
     for (key, found) in keys.into_iter().zip(found) {
         // A pipelining client may continue without reading this reply, so a key that could not be read counts
@@ -124,20 +128,24 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     if queue.is_aborted {
         return Value::Error(ABORTED.to_owned());
     }
+
     let queued = in_context(call.context, &queue.frames);
     if queue.has_new_rules
         && let Err(error) = check_again(call, &queued)
     {
         return error;
     }
+
     let (mut pending, commands) = match plan_all(call.node, &queued, &mut call.session.decoded_charge).await {
         Ok(planned) => planned,
         Err(error) => return error,
     };
+
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
     // A command whose keys span groups runs on a copy, whose versions do not show the commit order.
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
     let has_scripts = has_scripts || has_messages && commands.iter().any(spans_slots);
+
     let txn = Txn::new(watched.clone(), commands);
     let in_log = if has_scripts { None } else { apply(call, txn, &mut pending).await.transpose() };
     let applied = if let Some(applied) = in_log {
@@ -152,6 +160,7 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
             (Vec::new(), 0)
         })
     };
+
     match applied {
         Ok((replies, time_ms)) => {
             build_replies(call, with_rows(&queue.frames, pending), replies, time_ms, started_ns).await
@@ -209,6 +218,7 @@ pub(crate) async fn plan_batched(
     {
         return None;
     }
+
     let queued = in_context(context, &queue.frames);
     let (pending, commands) = plan_all(node, &queued, &mut session.decoded_charge).await.ok()?;
     let txn = Txn::new(Vec::new(), commands);
@@ -221,6 +231,7 @@ pub(crate) async fn plan_batched(
     {
         return None;
     }
+
     let exec = BatchedExec(with_rows(&queue.frames, pending));
     session.end_transaction();
     Some((txn, exec))
@@ -287,6 +298,7 @@ async fn plan_all(
     let mut commands = Vec::new();
     let mut bytes = 0;
     let mut time_slice = YieldBudget::start();
+
     for (context, frame) in queued {
         // The namespace may have been deleted since the command was queued.
         if !node.namespaces().exists(context.namespace)
@@ -294,10 +306,12 @@ async fn plan_all(
         {
             databases::check_selected(node, entry.kind, context.namespace)?;
         }
+
         let planned = commands.len();
         pending
             .push(plan_one(node, context, frame, &mut commands, charge).unwrap_or_else(QueuedReply::Ready));
         bytes += commands[planned..].iter().map(Command::bytes).sum::<usize>();
+
         // The messages travel to the other nodes in one request, so they share the limit.
         if let Some(QueuedReply::Publish(message)) = pending.last() {
             bytes += message.channel.len() + message.text.len();
@@ -307,8 +321,10 @@ async fn plan_all(
                 "EXECABORT Transaction discarded: its values exceed the limit of {PROPOSAL_BYTES_MAX} bytes; split it"
             )));
         }
+
         time_slice.yield_if_exhausted().await;
     }
+
     Ok((pending, commands))
 }
 
@@ -322,22 +338,26 @@ fn plan_one(
     if let Some(message) = Message::from_frame(frame) {
         return Ok(QueuedReply::Publish(message));
     }
+
     let command = match command_table::find(&frame[0]).map(|entry| entry.kind) {
         Some(CommandKind::Data(command)) => command,
         Some(CommandKind::Server(ServerCommand::Eval(_))) => return Ok(QueuedReply::Steps),
         Some(CommandKind::Server(server)) => return Ok(QueuedReply::Server(server, frame[1..].to_vec())),
         None => return Err(Value::Error(ABORTED.to_owned())),
     };
+
     let spec = &command.spec;
     let arguments = &frame[1..];
     if is_slow_to_plan(spec, arguments) {
         return Ok(QueuedReply::Steps);
     }
+
     let plan = command.plan(context, arguments)?;
     databases::check_plan(node, context, &plan)?;
     if !matches!(classify(node, spec, arguments, &plan, charge), Route::Shared | Route::Blocking) {
         return Ok(QueuedReply::Steps);
     }
+
     match plan {
         Plan::Immediate(value) => Ok(QueuedReply::Ready(value)),
         Plan::Read { reads, builder } => {
@@ -444,6 +464,7 @@ async fn build_replies(
     let mut values = Vec::with_capacity(pending.len());
     let mut reply_bytes = 0;
     let mut time_slice = YieldBudget::start();
+
     for (row, queued_reply) in pending {
         let command_reply = match queued_reply {
             QueuedReply::Server(..) if reply_bytes > RESP_OUTPUT_BYTES_MAX => Value::err(format_args!(
@@ -472,13 +493,16 @@ async fn build_replies(
                 builder.build(&call.context, own.map(|reply| Applied { reply, time_ms }).collect())
             }
             QueuedReply::Ready(value) => value,
-            // Unreachable: the commit has replaced these.
+            // These cases are unreachable: after the commit, they have been replaced with their
+            // replies.
             QueuedReply::Steps | QueuedReply::Publish(_) => Value::Error(ABORTED.to_owned()),
         };
+
         time_slice.yield_if_exhausted().await;
         call.shared.metrics.record_call(row, &command_reply, clock::since(started_ns));
         values.push(command_reply);
     }
+
     Value::Array(values)
 }
 

@@ -90,7 +90,7 @@ fn sign_in_anonymously(
         return Err(Denied::Forbidden(PROTECTED.into()));
     }
     if let Some(ticket) = &session.ticket {
-        // The user `default` has no limit of its own.
+        // The result can be ignored, because the user `default` has no connection limit of its own.
         let _ = ticket.authenticate(&caller.connection_share());
     }
     session.sign_in(caller.clone());
@@ -209,6 +209,7 @@ impl Guard<'_> {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions."),
             ),
         };
+
         let (context, client) = match self.client {
             Some(client) => (if self.is_in_transaction { "multi" } else { "toplevel" }, client.info_line()),
             None => ("lua", format!("user={}", user.name())),
@@ -219,6 +220,7 @@ impl Guard<'_> {
             wall_ms,
         );
         self.authenticator.count(GuardedProtocol::Resp, Some(&Denied::Forbidden("".into())));
+
         Value::Error(error)
     }
 }

@@ -87,12 +87,13 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
     if !selector.allows_command(command, arguments.first().map(|first| &first[..])) {
         return Err(refused);
     }
+
     let channels = |names: &[Bytes], allows: &dyn Fn(&[u8]) -> bool| {
         names.iter().find(|name| !allows(name)).map_or(Ok(()), |name| Err(Refusal::Channel(name.clone())))
     };
     match command.name {
-        // Subscribers trust the server's channels, so a user who is kept from any key or command cannot forge
-        // events.
+        // Subscribers trust the events on the server's own channels, so a user with any restriction
+        // on keys or commands must not publish to those channels.
         "publish" | "spublish" => channels(&arguments[..arguments.len().min(1)], &|name| {
             !is_server_channel(name) && selector.allows_channel(name)
         }),
@@ -103,12 +104,14 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
         "pubsub|numsub" | "pubsub|shardnumsub" => {
             channels(arguments.get(1..).unwrap_or_default(), &|name| shows_channel(selector, name))
         }
+
         "cluster|countkeysinslot" | "cluster|getkeysinslot" => {
             selector.allows_prefix(KeyAccess::READ, namespace, b"").then_some(()).ok_or(refused)
         }
         "cache.invalidate" if is_flush(args) && !may_flush(selector) => Err(Refusal::Command("flushdb")),
         "cache.invalidate" => {
-            // Any key may have a tag.
+            // Any key may have a tag, so an invalidation by tag needs the permission to write all
+            // keys.
             let prefix = match arguments {
                 [kind, prefix] if is_keyword(kind, "prefix") => prefix.clone(),
                 _ => Bytes::new(),
@@ -118,11 +121,13 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
                 .then_some(())
                 .ok_or(Refusal::Key(0, prefix))
         }
+
         "cache.once" => match Invocation::new(args.get(2..).unwrap_or_default(), namespace) {
             Some(nested) if nested.command.name != command.name => check_with(selector, nested),
             _ => check_keys(selector, call),
         },
-        // The stored key has a prefix, so only the plan has it.
+        // A lock is stored under a prefixed key that is not among the arguments, so the permission
+        // is checked on the command's plan instead.
         "lock.acquire" | "lock.release" => Ok(()),
         "sort" | "sort_ro" => check_keys(selector, call).and_then(|()| check_sort_options(selector, call)),
         _ => check_keys(selector, call),
@@ -225,7 +230,7 @@ fn check_stored(selector: &Selector, least: KeyAccess, command: &Command) -> Res
 /// start with the pattern's literal prefix.
 fn allows_keyspace(selector: &Selector, namespace: NamespaceId, operation: &KeyspaceOp) -> bool {
     let (access, prefix) = match operation {
-        // Like the statistics of `INFO`, it covers all namespaces.
+        // Like the statistics of `INFO`, `MEMORY STATS` covers all namespaces.
         KeyspaceOp::MemoryStats => return selector.namespaces().is_none(),
         KeyspaceOp::FlushAll if selector.namespaces().is_some() => return false,
         KeyspaceOp::Flush | KeyspaceOp::FlushAll => (KeyAccess::WRITE, None),

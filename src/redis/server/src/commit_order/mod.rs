@@ -146,13 +146,16 @@ pub(crate) async fn publish(
     if messages.is_empty() {
         return Vec::new();
     }
+
     let Publication { id, nodes, versions } = publication.unwrap_or_default();
-    // A short request timeout must not disconnect subscribers sooner. The receivers get the value, because
-    // their own may be longer than this node waits for them.
+    // The wait is at least the default request timeout, so that a short timeout does not disconnect
+    // subscribers sooner. The receiving nodes get this value, because their own timeout may be
+    // longer than this node waits for them.
     let within = node.request_timeout().max(REQUEST_TIMEOUT_DEFAULT);
     let mut body = request(DELIVER, id);
     put_value(&mut body, &(nodes, versions, messages));
     put_value(&mut body, &(within.as_millis() as u32));
+
     let mut counts = vec![0; messages.len()];
     let mut delayed = Vec::new();
     for (from, response) in send(node, body).await {
@@ -162,7 +165,9 @@ pub(crate) async fn publish(
             *count += input.varint().unwrap_or(0);
         }
     }
-    // The client's later messages must not overtake these.
+
+    // Wait until the nodes that have delayed the messages deliver them, so that the client's later
+    // messages cannot overtake these.
     let mut query = vec![COMMIT_ORDER];
     put_u64(&mut query, id);
     let delivery = |from| node.resp_bridge().query_node(from, query.clone().into(), within);
@@ -178,15 +183,18 @@ pub(crate) async fn await_delivery(shared: &RespShared, id: u64) {
     }
 }
 
-/// Handles a request of [`write`] or [`publish`], from this node or another one. The response to the latter
-/// has whether the messages are delayed, and the number of receivers of each.
+/// Handles a request that [`write`] or [`publish`] has sent from this node or another one. The
+/// response to [`publish`] states whether the messages are delayed, and the number of receivers of
+/// each.
 pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Bytes, DecodeError> {
     let buffer = &shared.reorder_buffer;
     let deliver = |message: &Message| deliver(shared, message);
     let bytes = input.remaining();
+
     let tag = input.u8()?;
     let id = input.u64()?;
     let mut out = Vec::new();
+
     match tag {
         ANNOUNCE => {
             let (sender, keys) = input.value()?;
@@ -205,6 +213,7 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
                 }
                 commit_messages(shared, id, versions, messages, bytes, delay_max)
             };
+
             out.push(u8::from(is_delayed));
             for count in counts {
                 put_varint(&mut out, count);
@@ -212,6 +221,7 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
         }
         other => return Err(DecodeError::Unknown { what: "message", value: other.into() }),
     }
+
     Ok(out.into())
 }
 
@@ -233,11 +243,13 @@ fn commit_messages(
         messages.iter().map(|message| (message.is_shard, message.channel.clone())).collect();
     let deliver = |message: &Message| deliver(shared, message);
     let mut delivered = shared.reorder_buffer.lock().commit(id, versions, messages, bytes, &deliver);
+
     let disconnect = |shared: &RespShared, channels: &[(bool, Bytes)]| {
         for (is_shard, channel) in channels {
             shared.broker.disconnect_subscribers(*is_shard, channel);
         }
     };
+
     match delivered.try_recv() {
         Ok(counts) => return (false, counts),
         Err(oneshot::error::TryRecvError::Closed) => {
@@ -246,6 +258,9 @@ fn commit_messages(
         }
         Err(oneshot::error::TryRecvError::Empty) => {}
     }
+
+    // The messages are delayed. Count the current subscribers, and wait for the delivery in the
+    // background.
     let count =
         |(is_shard, channel): &(bool, Bytes)| shared.broker.count_subscribers(*is_shard, channel) as u64;
     let counts = channels.iter().map(count).collect();

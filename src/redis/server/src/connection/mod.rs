@@ -334,26 +334,31 @@ impl Connection {
         if !frames.is_empty() {
             self.prepare_output();
         }
+
         while at < frames.len() {
             if self.session.client.is_closed() {
                 return Err(CloseReason::ByServer);
             }
-            // An element that it pops would be lost.
+            // Do not run a blocking command on a broken connection: the element that it pops would
+            // be lost.
             if self.session.client.is_broken() && self.session.queue.is_none() && may_block(&frames[at]) {
                 return Err(CloseReason::Disconnected);
             }
+
             at = self.execute_run(frames, at).await;
             self.session.charge_state();
             self.send()?;
             if let Some(reply) = self.session.large_reply.take() {
                 Box::pin(self.stream_reply(reply)).await?;
             }
+
             if self.session.closing {
                 return Err(CloseReason::ByCommand);
             }
             if self.session.blocked.is_some() {
                 Box::pin(self.wait_if_blocked(signals.as_mut())).await?;
             }
+
             while self.output.len() >= RESP_OUTPUT_BYTES_MAX {
                 self.send_when_writable().await?;
             }
@@ -362,6 +367,7 @@ impl Connection {
                 self.time_slice.yield_if_exhausted().await;
             }
         }
+
         Ok(())
     }
 
@@ -447,12 +453,14 @@ impl Connection {
         while self.has_unsent_output() {
             self.send_when_writable().await?;
         }
+
         if self.session.client.is_broken() {
             return Err(CloseReason::Disconnected);
         }
         if self.read_deadline.is_some() {
             return unblock_at_shutdown(blocked).map(|()| None);
         }
+
         let read_ahead_max = self.read_ahead_max();
         let stream = &mut self.stream;
         let parser = &self.parser;
@@ -468,10 +476,12 @@ impl Connection {
             // The rest of a long pipeline stays in the socket, so no read would reach the end of the input.
             stream.closed().await;
         };
+
         let client = self.session.client.clone();
         let subscriptions = &mut self.session.subscriptions;
         let message = poll_fn(|cx| subscriptions.as_mut().map_or(Poll::Pending, |some| some.poll(cx)));
         let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
+
         tokio::select! {
             // An attempt for a client that has left would lose the element or the lock that it takes.
             biased;
@@ -507,10 +517,12 @@ impl Connection {
         // timeout.
         let stall_max =
             if self.session.tracking.is_some() { self.shared.tracker.timeout } else { RESP_STALL_MAX };
+
         // The replies of an evicted client may be incomplete.
         if !self.session.reserve_output(self.output.len()) {
             return Err(CloseReason::Evicted);
         }
+
         let sent = if self.session.client.is_broken() {
             Err(io::ErrorKind::BrokenPipe.into())
         } else {
@@ -521,7 +533,8 @@ impl Connection {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.stall_deadline.get_or_insert_with(|| Instant::now() + stall_max);
             }
-            // The kernel still returns the commands that arrived before the reset.
+            // The connection is broken, but it stays open for reading, because the kernel still
+            // returns the commands that arrived before the reset.
             Err(_) => {
                 self.session.client.mark_broken();
                 self.streamed = None;
@@ -529,10 +542,12 @@ impl Connection {
                 self.output.clear();
             }
         }
+
         if let Some(subscriptions) = &self.session.subscriptions {
             let since = self.stall_deadline.and_then(|deadline| deadline.checked_sub(stall_max));
             subscriptions.mailbox().set_socket_full_since(since);
         }
+
         buffers::shrink(&mut self.output, &mut self.session.output_charge, RESP_OUTPUT_PAUSE_BYTES);
         Ok(())
     }
@@ -577,6 +592,7 @@ impl Connection {
         if let Some(read_deadline) = self.read_deadline {
             return self.drain_input(read_deadline).await;
         }
+
         let unsent = self.has_unsent_output();
         let idle_deadline = self.idle_deadline();
         let output_len = self.output.len();
@@ -584,10 +600,13 @@ impl Connection {
         let stream = &mut self.stream;
         let parser = &self.parser;
         let input = &mut self.input;
-        // Invalidations have a deadline, so they do not stay in the queue while a large reply is being sent.
+
+        // Invalidation messages must reach a tracking client in time, so they are taken from the
+        // queue even while a large reply is being sent.
         let takes_messages = self.session.tracking.is_some()
             || output_len < SUBSCRIBER_OUTPUT_BYTES_MAX && self.streamed.is_none();
         let subscriptions = &mut self.session.subscriptions;
+
         let ready = poll_fn(|cx| {
             if let Poll::Ready(signal) = signals.as_mut().poll(cx) {
                 return Poll::Ready(Ok(Ready::Signal(signal)));
@@ -609,11 +628,13 @@ impl Connection {
                 _ => Poll::Pending,
             }
         });
+
         let ready: io::Result<Ready> = match (self.stall_deadline, idle_deadline) {
             (Some(deadline), _) => timeout_at(deadline, ready).await.map_err(|_| CloseReason::Stalled)?,
             (None, Some(deadline)) => timeout_at(deadline, ready).await.map_err(|_| CloseReason::ByServer)?,
             (None, None) => ready.await,
         };
+
         match ready {
             Ok(Ready::Signal(Signal::Kill)) => Err(CloseReason::ByServer),
             Ok(Ready::Signal(Signal::Stop(read_deadline))) => {
@@ -662,11 +683,13 @@ impl Connection {
         if self.output.len() >= RESP_OUTPUT_BYTES_MAX {
             return self.send_when_writable().await;
         }
+
         let is_in_transaction = self.session.queue.is_some();
         // A client that never pauses must not keep the connection open until the listener aborts it.
         if !is_in_transaction && Instant::now() >= read_deadline {
             return Err(CloseReason::ByServer);
         }
+
         let unsent = self.has_unsent_output();
         let grace_period = if is_in_transaction || unsent {
             RESP_STALL_MAX
@@ -678,6 +701,7 @@ impl Connection {
         } else {
             Duration::ZERO
         };
+
         let read_ahead_max = self.read_ahead_max();
         let stream = &mut self.stream;
         let parser = &self.parser;
@@ -689,6 +713,7 @@ impl Connection {
             receive::poll_receive(stream, parser, input, read_ahead_max, cx).map_ok(Ready::Received)
         });
         let ready: Result<io::Result<Ready>, _> = timeout(grace_period, ready).await;
+
         match ready {
             Ok(Ok(Ready::Writable)) => self.send(),
             Ok(Ok(Ready::Received(received @ 1..))) => {
@@ -710,6 +735,7 @@ impl Connection {
         self.session.subscriptions = None;
         let addr = self.session.client.addr;
         let mut is_idle = matches!(reason, CloseReason::ByServer) && !self.received_during_shutdown;
+
         match reason {
             CloseReason::Disconnected | CloseReason::Evicted => return Ok(()),
             CloseReason::Truncated(error) => {
@@ -738,6 +764,7 @@ impl Connection {
             }
             CloseReason::ByServer | CloseReason::ByCommand => {}
         }
+
         while self.has_unsent_output() {
             if self.send_when_writable().await.is_err() {
                 return Ok(());
@@ -747,6 +774,7 @@ impl Connection {
             is_idle = false;
             receive::await_delivery(&mut self.stream).await;
         }
+
         self.stream.shutdown().await?;
         if is_idle {
             receive::linger_unless_idle(&mut self.stream).await;

@@ -42,6 +42,7 @@ impl Connection {
     pub(super) async fn check_outages(&mut self, frames: &[Frame], frame_bytes: usize) {
         let mut checked = self.checked.take().unwrap_or_default();
         self.session.batch_refusal = None;
+
         let shared = self.shared.clone();
         let Some(node) = shared.node() else { return };
         let router = &node.requests().router;
@@ -49,12 +50,16 @@ impl Connection {
         if groups.is_empty() {
             return;
         }
+
         let may_continue = self.has_more_input() || frame_bytes >= RESP_PIPELINE_CHUNK_BYTES_MIN;
         if may_continue && groups.iter().any(|&group| router.is_down(group)) {
             self.receive_pipeline().await;
         }
         checked.remaining = self.collect_needs(node, frames, &mut checked.needs).await;
-        // A group may only be electing a leader, or may be back already, so a read decides.
+
+        // A group that seems to have no quorum may only be electing a leader, or may have
+        // recovered. Refuse the commands only if a read from a group that they need finds no
+        // leader.
         let deadline = Instant::now() + node.request_timeout();
         let mut reads = Vec::new();
         for group in groups {
@@ -62,6 +67,7 @@ impl Connection {
                 reads.push(node.requests().reader.await_group(group, consistency, deadline));
             }
         }
+
         let mut errors = join_all(reads).await.into_iter().filter_map(Result::err);
         self.session.batch_refusal = errors.find(|error| error.kind == ErrorKind::NoLeader).map(refusal);
         self.checked = Some(checked);
@@ -108,11 +114,13 @@ impl Connection {
         let Some(metadata) = node.requests().router.metadata() else { return frames.len() };
         let context = self.session.context(node.namespaces().databases());
         let mut collector = NeedsCollector::new(&metadata, &self.session, context, needs);
+
         let mut queue = self.session.queue.as_ref();
         let mut parsed = frames.iter();
         let mut parser = self.parser.clone();
         let mut input = self.input.clone();
         let mut count = 0;
+
         loop {
             let next = parsed.next().map_or_else(|| parser.next(&mut input), |frame| Ok(Some(frame.clone())));
             let frame = match next {
@@ -120,6 +128,7 @@ impl Connection {
                 Err(error) if !error.ends_connection() => continue,
                 Ok(None) | Err(_) => return count,
             };
+
             // A large transaction arrives in many batches, so its queue is examined only at its end.
             if let Some(queue) = queue.take_if(|_| ends_transaction(&frame)) {
                 for queued in &queue.frames {
@@ -127,6 +136,7 @@ impl Connection {
                     self.time_slice.yield_if_exhausted().await;
                 }
             }
+
             collector.add(&frame);
             count += 1;
             self.time_slice.yield_if_exhausted().await;

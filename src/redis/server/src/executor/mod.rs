@@ -1,5 +1,6 @@
-//! The command executor. It splits a pipeline into *runs*, each of which is one request to the node. Commands
-//! for the same group thus share a read index round or a log entry.
+//! The command executor. It splits a pipeline into *runs*, each of which is one request to the
+//! node. Commands for the same group thus share one read round (a confirmation of the read index)
+//! or one log entry.
 //!
 //! Replies are sent in command order. If a run has a write, its reads and transactions go through the log
 //! too, in order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some
@@ -75,16 +76,19 @@ pub(crate) async fn execute_run(
         shared.metrics.record_latency(1, clock::since(started_ns));
         return at + 1;
     };
+
     let first = session.commands + 1;
     let client = session.client.id;
     let context = session.context(node.namespaces().databases());
     let caller = acl::caller(node.authenticator(), session, context.wall_ms);
     let is_authenticated = caller.is_ok();
-    // Protected mode says why it refuses a client, once.
+    // A client that protected mode refuses receives one error with the reason, and is then
+    // disconnected.
     session.closing |= matches!(caller, Err(Denied::Forbidden(_)));
     if is_authenticated {
         session.write_queued_messages(&shared.broker, out);
     }
+
     let start = RunStart::new(session, &frames[at]);
     let replies_at = out.len();
     let mut frames = &frames[..frames.len().min(at + session.run_commands_max)];
@@ -94,6 +98,7 @@ pub(crate) async fn execute_run(
         let queued = session.queue.as_ref().map(|queue| &queue.frames[..]);
         frames = &frames[..at + tracking.begin_run(&frames[at..], queued)];
     }
+
     let span = trace::enabled().then(|| start_trace(&frames[at], client, first));
     let deadline = Instant::now() + node.request_timeout();
     let mut executor =
@@ -105,6 +110,7 @@ pub(crate) async fn execute_run(
     executor.invalidate_uncached(out);
     session.decoded_charge.set(0);
     let stats = trace::end_request();
+
     // `CLIENT CACHING` applies to every attempt of a blocked command, because the last one reads the value.
     if let Some(tracking) = session.tracking.as_mut().filter(|_| next == at) {
         tracking.caching = caching;
@@ -112,6 +118,7 @@ pub(crate) async fn execute_run(
     if session.tracking.is_some() {
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
+
     // The run size shrinks when replies hit their limit. Double it again after each full run.
     if next == at + session.run_commands_max {
         session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
@@ -120,9 +127,11 @@ pub(crate) async fn execute_run(
     if is_authenticated && let Some(caller) = &session.caller {
         node.authenticator().spend(caller, next - at, clock::boot_ns);
     }
+
     let elapsed = clock::since(started_ns);
     shared.metrics.record_latency((next - at) as u64, elapsed);
     node.record_latency(Protocol::Resp, &stats, elapsed);
+
     // A command that blocks is attempted in several runs, and completes only in the last one.
     let completed = &frames[at..next];
     if shared.broker.monitors.is_active() {
@@ -135,6 +144,7 @@ pub(crate) async fn execute_run(
             is_authenticated,
         );
     }
+
     let took = elapsed.saturating_sub(stats.timings.blocked);
     shared.latency_spikes.observe(took);
     if !completed.is_empty() && (session.large_reply.is_some() || node.slow_log().is_slow(took)) {
@@ -145,6 +155,7 @@ pub(crate) async fn execute_run(
             node.slow_log().record(request, took);
         }
     }
+
     next
 }
 
@@ -186,7 +197,8 @@ impl Executor<'_> {
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
         let has_loader = self.node.read_through().has_loader(self.context.namespace);
         if has_loader && self.session.queue.is_none() && self.session.batch_refusal.is_none() {
-            // As a trait object, because the compiler's check for `Send` would exceed its recursion limit.
+            // The future is boxed as a trait object, because otherwise the compiler's check for
+            // `Send` would exceed its recursion limit.
             match self.load_missing(&frames[at..]).boxed().await {
                 Ok(loaded) => frames = &frames[..at + loaded],
                 Err(error) => {
@@ -195,14 +207,18 @@ impl Executor<'_> {
                 }
             }
         }
-        // Invalidations are written before or after the replies of a run, and loaders fetch keys before a
-        // run.
+
+        // A run can mix reads and writes only without tracking and without a loader, because
+        // invalidations are written before or after all replies of a run, and loaders fetch keys
+        // before a run.
         let may_mix = frames.len() - at > 1 && self.session.tracking.is_none() && !has_loader;
         let mut run = CommandRun::new(frames.len() - at, may_mix);
-        // A `local` read that follows a logged one could return an older value.
+        // Reads do not go through the Raft log at `local` consistency, because a later `local` read
+        // could then return an older value.
         let may_log_reads =
             may_mix && self.session.read_consistency() != Consistency::Local && !self.session.has_large_reads;
         let mut time_slice = YieldBudget::default();
+
         for frame in &frames[at..] {
             let entry = command_table::find(&frame[0]);
             if frame.len() > RESP_FEW_ARGUMENTS_MAX
@@ -213,6 +229,7 @@ impl Executor<'_> {
             if entry.is_some_and(|entry| entry.names_database) {
                 Box::pin(self.catch_up_to_databases(frame)).await;
             }
+
             run.is_next_loggable = may_log_reads && entry.is_some_and(|entry| entry.is_cheap_read(frame));
             // Preparing a command updates counters, so skip it if the name alone shows that it cannot join
             // this run.
@@ -220,6 +237,7 @@ impl Executor<'_> {
             {
                 break;
             }
+
             self.context.seed = self.session.next_seed();
             let row = entry.map(|entry| entry.row);
             match self.add_to_run(&mut run, entry, frame) {
@@ -239,6 +257,7 @@ impl Executor<'_> {
                 Next::Alone(_) | Next::End => break,
             }
         }
+
         let last = run.steps.last().and_then(|(row, _)| *row);
         self.session.client.record_command(last, self.started_ns / 1_000_000);
         at + self.finish(&mut run, out).await
@@ -280,15 +299,18 @@ impl Executor<'_> {
             found = self.node.read_pipeline(&run.reads, first, self.deadline).await.results;
         }
         self.complete_reads(&run.reads, &mut found);
+
         let mut next_read = 0;
         let mut written = written.into_iter();
-        // Covers the reads whose size cannot be estimated.
+        // The size of some reads cannot be estimated in advance, so the size of their replies is
+        // measured.
         let watches_reads = has_writes || self.session.has_large_reads;
         let mut largest_read = 0;
         let commands = run.steps.len();
         let mut time_slice = YieldBudget::default();
         let mut unchecked_bytes = 0;
         let elapsed = self.elapsed();
+
         for (completed, (row, step)) in run.steps.drain(..).enumerate() {
             let is_read = matches!(step, Step::Read(..));
             let reply = match step {
@@ -319,8 +341,10 @@ impl Executor<'_> {
                     let fill =
                         fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
                     if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
-                        // The later reads are repeated. Their results must neither wait for a slow client,
-                        // nor be older than a value for which this command waits.
+                        // This reply is slow to build or needs a fill, so the run ends here and the
+                        // later reads are repeated. Their results must not stay in memory while a
+                        // slow client reads, and must not be older than the value for which this
+                        // command waits.
                         let results = found.drain(own).collect();
                         if completed + 1 < commands {
                             blocking::free(found);
@@ -338,6 +362,7 @@ impl Executor<'_> {
                 }
                 Step::Write(count, shape) => write_reply(&self.context, written.by_ref().take(count), shape),
             };
+
             let bytes = reply.bytes();
             if watches_reads && is_read {
                 largest_read = bytes.max(largest_read);
@@ -349,12 +374,14 @@ impl Executor<'_> {
             } else {
                 self.write_small(&reply, bytes, out);
             }
+
             unchecked_bytes += bytes;
             if unchecked_bytes >= RESP_YIELD_CHECK_BYTES {
                 unchecked_bytes = 0;
                 time_slice.yield_if_exhausted().await;
             }
         }
+
         commands
     }
 
@@ -405,12 +432,14 @@ impl Executor<'_> {
         let only_replies_ok = !run.needs_replies;
         let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
         let acknowledge = if allows_async_ack { Acknowledge::EarlyIfAsync } else { Acknowledge::AfterCommit };
+
         // On the cluster port, groups execute their shares independently, unless the run may be cut short.
         let is_ordered = self.session.listener_kind == ListenerKind::Standalone
             || run.writes.iter().any(Command::may_return_data);
         // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume
         // halfway.
         let order = if is_ordered && run.steps.len() > 1 { Order::Pipeline } else { Order::PerGroup };
+
         let written = self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
@@ -420,11 +449,13 @@ impl Executor<'_> {
             }
             self.session.written_groups.insert(ok.group);
         }
+
         // Writes to several groups may share a transaction, whose results name only one of them. A write that
         // has failed may have been applied.
         if run.spans_slots() || written.results.iter().any(Result::is_err) {
             self.session.written_groups = GroupFilter::ALL;
         }
+
         if let Some(tracking) = &mut self.session.tracking {
             let results = run.writes.iter().zip(&written.results);
             tracking.record_versions(

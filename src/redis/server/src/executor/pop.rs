@@ -34,6 +34,7 @@ impl Executor<'_> {
             Consistency::Local => Consistency::Linearizable,
             other => other,
         };
+
         for _ in 0..POP_CONFLICTS_MAX {
             let reads =
                 keys.iter().map(|key| Read::new(key.clone(), consistency, ValuePart::Metadata)).collect();
@@ -44,12 +45,15 @@ impl Executor<'_> {
                 }
                 continue;
             };
+
             if is_unconditional {
                 let PopPlan { command, builder } = pops.swap_remove(first);
                 let written = self.node.write(command, self.deadline).await;
                 let reply = write_reply(&self.context, [written].into_iter(), builder);
                 return Ok(Some(if reply.is_null() { empty_reply } else { reply }));
             }
+
+            // Pop in a transaction that is rejected unless this is still the first key that exists.
             let mut watched: Vec<_> =
                 keys[..first].iter().map(|key| (key.clone(), Condition::Absent)).collect();
             watched.push((keys[first].clone(), Condition::Present));
@@ -60,6 +64,7 @@ impl Executor<'_> {
                 return Ok(Some(write_reply(&self.context, [written].into_iter(), builder)));
             }
         }
+
         Ok(None)
     }
 

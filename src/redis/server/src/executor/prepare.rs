@@ -108,6 +108,7 @@ impl Executor<'_> {
             }
             None => return Err(unknown_subcommand(&entry.spec.name.to_ascii_uppercase(), &frame[1])),
         };
+
         if !called.accepts_arity(frame.len()) {
             let name = called.name;
             return Err(Value::err(format_args!("wrong number of arguments for '{name}' command")));
@@ -118,22 +119,25 @@ impl Executor<'_> {
         {
             return Err(Value::err(format_args!("too many arguments for '{}' command", entry.spec.name)));
         }
+
         if self.session.is_resp2_subscriber() && !entry.spec.has(Property::SubscriberMode) {
             return Err(Value::err(format_args!(
                 "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 entry.spec.name
             )));
         }
+
         let context = self.queue_context();
         self.guard().check_command(entry, &context, frame)?;
         databases::check_selected(self.node, entry.kind, context.namespace)?;
-        // Checked here because a queued `SELECT` must not fail later: the permissions of the commands after
-        // it are checked for its database.
+        // The database of a `SELECT` is checked here, because a queued `SELECT` must not fail
+        // later: the permissions of the commands after it are checked for that database.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Select))
             && let Ok(database) = databases::parse_select(&context, &frame[1..])
         {
             databases::check_exists(self.node, database)?;
         }
+
         if self.session.listener_kind == ListenerKind::Cluster {
             redirect::check(self.shared, self.node, self.session, entry.spec, frame)?;
         }
@@ -159,14 +163,17 @@ impl Executor<'_> {
         frame: &Frame,
     ) -> Result<Next, Value> {
         self.session.write_scope.include(write_scope(entry));
+
         if self.session.queue.is_some() && !entry.spec.has(Property::BypassesQueue) {
             self.queue(entry, frame)?;
             run.push_step(Some(entry.row), Step::Queued);
             return Ok(Next::Continue);
         }
+
         if self.session.batch_refusal.is_some() {
             self.check_in_refused_batch(run, entry, frame)?;
         }
+
         match entry.kind {
             CommandKind::Data(command) => self.add_data(run, entry.row, command, &frame[1..]),
             // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
@@ -217,7 +224,9 @@ impl Executor<'_> {
         let authenticator = self.node.authenticator();
         let client = Some(&*self.session.client);
         let guard = acl::Guard { authenticator, caller: &self.caller, client, is_in_transaction: true };
-        // It would read invalidated values, and its writes would be invalidated.
+
+        // A data command or script after `CACHE.INVALIDATE` would read values that are about to be
+        // invalidated, and its own writes would be invalidated too.
         if queue.has_invalidation
             && matches!(entry.kind, CommandKind::Data(_) | CommandKind::Server(ServerCommand::Eval(_)))
         {
@@ -228,12 +237,14 @@ impl Executor<'_> {
         if let Some(error) = server::transaction_rejection(entry.spec, arguments) {
             return Err(error);
         }
+
         match entry.kind {
             CommandKind::Server(ServerCommand::CacheInvalidate) => queue.has_invalidation = true,
             CommandKind::Server(ServerCommand::Select) => {
                 queue.namespace = databases::parse_select(&context, arguments).ok().or(queue.namespace);
             }
-            // Otherwise the worker thread checks the permission when it plans the command.
+            // A command that is slow to plan is not planned here. The worker thread that plans it
+            // checks its permissions.
             CommandKind::Data(command) if !is_slow_to_plan(entry.spec, arguments) => {
                 if let Ok(plan) = command.plan(&context, arguments) {
                     guard.check_plan(entry.spec, arguments, &context, &plan)?;
@@ -244,6 +255,7 @@ impl Executor<'_> {
             }
             _ => {}
         }
+
         queue.push(frame)?;
         self.session.publish_queue_len();
         Ok(())
@@ -268,7 +280,7 @@ impl Executor<'_> {
         if is_slow_to_plan(spec, arguments) {
             return Ok(Next::Alone(Alone::Overlay(command)));
         }
-        // A plan is large, so it stays where the planner has put it.
+        // A plan is large, so it is borrowed from this result instead of being moved out of it.
         let mut planned = command.plan(&self.context, arguments);
         let mut route = Route::Shared;
         if let Ok(plan) = &planned {

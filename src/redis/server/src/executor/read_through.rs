@@ -24,6 +24,7 @@ impl Executor<'_> {
         if others > 0 {
             return Ok(others);
         }
+
         let mut keys = Vec::new();
         let mut ends = Vec::new();
         for frame in frames.iter().take_while(|frame| reads_through(frame)) {
@@ -36,12 +37,15 @@ impl Executor<'_> {
                 break;
             }
         }
+
         let loaded = self.node.read_through().load(&keys, self.deadline).await;
         for (key, loaded) in keys.into_iter().zip(&loaded) {
             if let Ok(uncached @ (LoadedKey::Uncached(..) | LoadedKey::Bypassed(_))) = loaded {
                 self.uncached.get_or_insert_default().insert(key, uncached.clone());
             }
         }
+
+        // Only the commands before the first one with a failed load can be executed.
         let failed = loaded.iter().position(Result::is_err);
         match failed.map(|failed| ends.partition_point(|end| *end <= failed)) {
             Some(0) => Err(loaded.into_iter().find_map(Result::err).map_or(Value::Null, Value::from)),

@@ -85,6 +85,7 @@ impl Executor<'_> {
         let attempted_at = Instant::now();
         let previous = self.session.blocked.take();
         let mut frame = Cow::Borrowed(frame);
+
         let reply = match plan {
             Plan::Read { .. } if route == Route::Blocking => {
                 frame = Cow::Owned(match &previous {
@@ -135,6 +136,8 @@ impl Executor<'_> {
             Plan::Steps(_) => return Some(self.execute_on_overlay(command, &frame).await),
             Plan::Immediate(value) => return Some(value),
         };
+
+        // Only commands that may block get here. The others have returned above.
         match after_attempt(
             &command.spec,
             frame.into_owned(),

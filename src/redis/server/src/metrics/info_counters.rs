@@ -118,6 +118,7 @@ impl RespMetrics {
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
         let named =
             rows.filter(|(row, calls)| *row < command_table::rows() && *calls != CommandStats::default());
+
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let [hits, misses] = node.hits_and_misses();
         let stats = BTreeMap::from([
@@ -133,6 +134,7 @@ impl RespMetrics {
             ("keyspace_misses", misses),
             ("total_error_replies", errors.values().sum()),
         ]);
+
         Totals {
             stats,
             commands: named.map(|(row, calls)| (command_table::name_of(row), calls)).collect(),

@@ -145,6 +145,7 @@ impl RespMetrics {
     /// Renders all metrics in Prometheus text format. Commands that were never called are omitted.
     pub(crate) fn text(&self) -> String {
         let mut scrape = Scrape::default();
+
         let mut commands =
             scrape.counter("quorate_resp_commands_total", "RESP commands, by name and outcome.");
         for at in 0..=command_table::rows() {
@@ -156,8 +157,10 @@ impl RespMetrics {
                 }
             }
         }
+
         let help = "RESP command latency. A pipelined command has the latency of its batch.";
         scrape.histogram("quorate_resp_command_seconds", help).value(&self.latency);
+
         scrape.gauge("quorate_resp_connections", "Open RESP connections.").value(self.open.load(Relaxed));
         for (name, help, count) in [
             ("connections_accepted", "RESP connections accepted.", &self.accepted),
@@ -167,12 +170,14 @@ impl RespMetrics {
         ] {
             scrape.counter(&format!("quorate_resp_{name}_total"), help).value(count.load(Relaxed));
         }
+
         scrape
             .counter("quorate_resp_bytes_in_total", "Bytes received from RESP clients.")
             .value(self.bytes_in.total());
         scrape
             .counter("quorate_resp_bytes_out_total", "Bytes sent to RESP clients.")
             .value(self.bytes_out.total());
+
         scrape.encode()
     }
 }

@@ -52,12 +52,14 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
     let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
     let caller = caller(call)?;
     let users = call.node.users();
+
     let file = || call.shared.config.acl_file.as_deref().ok_or_else(|| Value::err(NO_FILE));
     // A weak password can be found from its hash, which would give the caller the rights of its user.
     let shows_passwords = |user: &User| caller.lacks_of(user).is_none();
     let find = async |name: &Bytes| -> Result<Option<User>, Value> {
         Ok(users.list().await?.all().into_iter().find(|user| user.name().as_bytes() == name))
     };
+
     Ok(match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"cat", []) => Value::Array(command_info::CATEGORIES.map(Value::text).to_vec()),
         (b"cat", [category]) => {

@@ -62,6 +62,7 @@ fn unblock(call: &Call<'_>, id: &Bytes, reply: Value) -> Value {
 pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
     let (subcommand, arguments) = call.arguments.split_first()?;
     let name = subcommand.to_ascii_lowercase();
+
     Some(match (name.as_slice(), arguments) {
         (b"reply", [mode]) => return set_reply_mode(call, mode),
         (b"id", []) => Value::count(call.session.client.id),
@@ -80,10 +81,12 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
         (b"no-evict" | b"no-touch", [on]) if is_keyword(on, "on") || is_keyword(on, "off") => Value::OK,
         (b"no-evict" | b"no-touch", [_]) => Value::err("syntax error"),
         (b"unpause", []) => Value::OK,
+
         (b"getredir", []) => Value::Int(tracking::redirect(call)),
         (b"tracking", [on, options @ ..]) => tracking::track(call, on, options).await,
         (b"trackinginfo", []) => tracking::info(call),
         (b"caching", [mode]) => tracking::caching(call, mode),
+
         (b"kill", filter @ [_, ..]) => flatten(kill(call, filter)),
         (b"unblock", [id]) => unblock(call, id, Value::NullArray),
         (b"unblock", [id, mode]) if is_keyword(mode, "timeout") => unblock(call, id, Value::NullArray),
@@ -91,6 +94,7 @@ pub(super) async fn run(call: &mut Call<'_>) -> Option<Value> {
             unblock(call, id, Value::Error(UNBLOCKED.to_owned()))
         }
         (b"unblock", [_, _]) => Value::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+
         (b"help", []) => help("CLIENT", HELP),
         (b"pause", _) => {
             let subcommand = crate::reply::quoted(subcommand);
@@ -246,6 +250,7 @@ fn parse_kill_filter(mut args: &[Bytes]) -> Result<KillFilter, Value> {
         }
         args = rest;
     }
+
     if args.is_empty() { Ok(filter) } else { Err(Value::err("syntax error")) }
 }
 

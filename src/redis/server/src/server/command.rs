@@ -126,6 +126,7 @@ fn argument_outline(spec: &Spec) -> Value {
     if !spec.subcommands.is_empty() {
         return Value::Array(Vec::new());
     }
+
     let KeyPositions { first, last, step } = spec.keys;
     let required = spec.arity.abs();
     let has_numkeys = first > 0 && last == KeyPositions::LAST_FROM_NUMKEYS;
@@ -134,6 +135,7 @@ fn argument_outline(spec: &Spec) -> Value {
         ..0 => required + last,
         _ => last,
     };
+
     let name_at = |position: i32| -> &'static str {
         if has_numkeys && position == first - 1 {
             "numkeys"
@@ -151,6 +153,7 @@ fn argument_outline(spec: &Spec) -> Value {
             ("flags", simple_string_set(flags)),
         ])
     };
+
     let after_name = if spec.name.contains('|') { 2 } else { 1 };
     let mut arguments: Vec<Value> =
         (after_name..required).map(|position| argument(name_at(position), &[])).collect();

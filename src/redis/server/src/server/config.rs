@@ -83,6 +83,7 @@ fn table(call: &Call<'_>) -> SettingTable {
     let authenticator = call.node.authenticator();
     let has_password =
         authenticator.subscribe().borrow().get(DEFAULT_USER).is_some_and(|user| !user.accepts_any_password());
+
     let mut table = vec![
         (
             PUBSUB_DEFAULT,
@@ -106,7 +107,7 @@ fn table(call: &Call<'_>) -> SettingTable {
         ("port", call.session.client.local.port().to_string()),
         ("protected-mode", text(if config.protected_mode { "yes" } else { "no" })),
         ("proto-max-bulk-len", config.value_max.to_string()),
-        // Only the hash is stored.
+        // The password cannot be shown, because only its hash is stored.
         (REQUIREPASS, text(if has_password { REDACTED } else { "" })),
         ("save", String::new()),
         (SLOWER_THAN, slower_than_us),
@@ -116,7 +117,8 @@ fn table(call: &Call<'_>) -> SettingTable {
         (TRACKED_MAX, call.shared.tracker.keys_max().to_string()),
         ("unixsocket", config.unixsocket.as_ref().map(|path| path.display().to_string()).unwrap_or_default()),
     ];
-    // Backup scripts find the dump with these two.
+
+    // Backup scripts use `dbfilename` and `dir` to find the dump file.
     if let Some(name) = &config.dbfilename {
         let dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
         table.extend([("dbfilename", name.display().to_string()), ("dir", dir.display().to_string())]);
@@ -231,13 +233,16 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
                 "Unknown option or number of arguments for CONFIG SET - '{name}'"
             )));
         };
+
         let in_range = |min, max| parse_in_range(name, value, min, max);
         let text = String::from_utf8_lossy(value);
-        // There is always a limit, so 0 selects the one that each node was started with.
+        // In Redis, 0 means no limit. Quorate always has one, so 0 selects the limit that each node
+        // was started with.
         let memory = || match parse_memory(value) {
             Some(bytes) => Ok((bytes > 0).then(|| bytes.to_string())),
             None => Err(set_error(name, "argument must be a memory value")),
         };
+
         changes.push(match *name {
             SLOWER_THAN => SettingChange::SlowerThan(
                 u64::try_from(in_range(-1, i64::MAX)?).ok().map(Duration::from_micros),
@@ -276,6 +281,7 @@ fn parse_changes(table: &SettingTable, pairs: &[Bytes]) -> Result<Vec<SettingCha
             _ => return Err(set_error(name, immutable_reason(name))),
         });
     }
+
     Ok(changes)
 }
 

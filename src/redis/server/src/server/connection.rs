@@ -138,6 +138,7 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
         Some(3) => Some(RespVersion::Resp3),
         Some(_) => return Err(Value::Error("NOPROTO unsupported protocol version".to_owned())),
     };
+
     while let Some((option, rest)) = options.split_first() {
         options = match rest {
             [user, password, rest @ ..] if is_keyword(option, "auth") => {
@@ -154,6 +155,7 @@ fn parse_hello_options(arguments: &[Bytes]) -> Result<HelloOptions, Value> {
             }
         };
     }
+
     Ok(hello)
 }
 

@@ -50,6 +50,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         let named = |arg: &[u8]| is_keyword(arg, name) || all(arg) || default && is_keyword(arg, "default");
         call.arguments.is_empty() && default || call.arguments.iter().any(|arg| named(arg))
     };
+
     let mut text = String::new();
     let mut section = |name: &str, lines: InfoLines| {
         let gap = if text.is_empty() { "" } else { "\r\n" };
@@ -59,19 +60,23 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
             text.extend([line.as_str(), "\r\n"]);
         }
     };
+
     let totals = call.shared.metrics.since_reset(call.node);
     for (name, _, lines) in SECTIONS.iter().filter(|(name, default, _)| is_requested(name, *default)) {
         if !RESTRICTED.contains(name) || may_see_metrics(call) {
             section(name, lines(call, &totals));
         }
     }
-    // Monitoring tools take a server for a Sentinel if `INFO ALL` has this section, so it must be named.
+
+    // Monitoring tools treat a server as a Sentinel if `INFO ALL` has this section, so it is
+    // included only if the client requests it by name.
     if call.arguments.iter().any(|arg| is_keyword(arg, SENTINEL)) {
         section(SENTINEL, sentinel::info(call));
     }
     if is_requested(KEYSPACE, true) {
         section(KEYSPACE, keys(call).await);
     }
+
     Value::Verbatim(text)
 }
 
@@ -145,6 +150,7 @@ fn clients(call: &Call<'_>, _: &Totals) -> InfoLines {
 fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     let MemoryUsage { used_bytes, map_bytes, peak_bytes, resident_bytes, gap_bytes, system_bytes } =
         call.node.storage().memory_usage();
+
     let mut lines = Vec::from(size_lines("used_memory", used_bytes));
     if let Some(resident) = resident_bytes {
         lines.extend(size_lines("used_memory_rss", resident));
@@ -152,6 +158,7 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
         lines.push(line("mem_fragmentation_bytes", i128::from(resident) - i128::from(used_bytes)));
         lines.push(line("allocator_frag_bytes", gap_bytes));
     }
+
     lines.extend(size_lines("used_memory_peak", peak_bytes));
     lines.extend([
         format!("used_memory_peak_perc:{:.2}%", 100.0 * ratio(used_bytes, peak_bytes)),
@@ -159,6 +166,7 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
         line("used_memory_dataset", map_bytes),
         format!("used_memory_dataset_perc:{:.2}%", 100.0 * ratio(map_bytes, used_bytes)),
     ]);
+
     if let Some(system) = system_bytes {
         lines.extend(size_lines("total_system_memory", system));
     }

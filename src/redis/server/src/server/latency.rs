@@ -32,6 +32,7 @@ pub(super) fn run(call: &Call<'_>) -> Value {
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     let spikes = &call.shared.latency_spikes;
     let history_of = |event: &Bytes| if event == EVENT { spikes.history() } else { SpikeHistory::default() };
+
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"doctor", []) => Value::Verbatim(report(&spikes.history(), spikes.threshold_ms())),
         (b"graph", [event]) => graph(&history_of(event)).map_or_else(

@@ -43,12 +43,14 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     if call.session.listener_kind == ListenerKind::Cluster {
         return Value::err("SENTINEL is not available on the cluster port: use the standalone port");
     }
+
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
     let sentinel = call.node.sentinel();
     let cluster = call.node.storage().cluster_id().unwrap_or_default();
     let master_name = call.shared.config.sentinel_master_name.as_str();
     let is_known = |name: &[u8]| name == master_name.as_bytes();
     let describe = |view: SentinelView| describe_master(&cluster, master_name, &view);
+
     let lower_case = subcommand.to_ascii_lowercase();
     match (lower_case.as_slice(), arguments) {
         (b"get-master-addr-by-name", [name]) if !is_known(name) => Value::NullArray,
@@ -60,7 +62,8 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
                 let (host, port) = host_and_port(&view.master.address);
                 Value::Array(vec![bulk(host), bulk(port)])
             }
-            // This reply has no flags. After a null, clients query the next Sentinel and keep retrying.
+            // This reply cannot mark the master as down, so it is null instead. Clients then query
+            // the next Sentinel and keep retrying.
             _ => Value::NullArray,
         },
         (b"master", [_]) => sentinel.settled_view().await.map_or_else(no_such_master, describe),
@@ -79,6 +82,7 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
         }
         (b"myid", []) => bulk(redis_node_id(&cluster, call.node.id())),
         (b"help", []) => help("SENTINEL", HELP),
+
         (
             b"config"
             | b"debug"

@@ -58,12 +58,14 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     let mode = options.mode();
     let shared = call.shared;
     let client = &call.session.client;
+
     let mut prefixes =
         call.session.tracking.as_ref().map(|previous| previous.prefixes.clone()).unwrap_or_default();
     if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {
         prefixes = vec![Bytes::new()];
     }
     prefixes.extend(options.prefixes);
+
     let subscriptions = call
         .session
         .subscriptions
@@ -76,6 +78,7 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
     if timeout(call.node.request_timeout(), shared.tracker.register(call.node, tracked)).await.is_err() {
         return Value::err("cannot enable tracking while a group has no leader; try again");
     }
+
     let new = || Tracking::new(&shared.tracker, mailbox_id, mode);
     let tracking = call.session.tracking.get_or_insert_with(new);
     tracking.prefix_bytes = prefixes.iter().map(|prefix| prefix.len() + 2 * ARGUMENT_BYTES).sum();
@@ -199,6 +202,7 @@ pub(super) fn info(call: &Call<'_>) -> Value {
         });
         flags.extend(tracking.caching.map(|caching| if caching { "caching-yes" } else { "caching-no" }));
         flags.extend(tracking.no_loop.then_some("noloop"));
+
         let is_open = |redirect: &Arc<RespClient>| {
             call.shared
                 .clients(call.session.listener_kind)
@@ -211,6 +215,7 @@ pub(super) fn info(call: &Call<'_>) -> Value {
         );
         prefixes.extend(tracking.prefixes.iter().cloned().map(Value::Bulk));
     }
+
     Value::Map(vec![
         (Value::text("flags"), Value::Set(flags.into_iter().map(Value::text).collect())),
         (Value::text("redirect"), Value::Int(redirect(call))),

@@ -51,10 +51,12 @@ pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
         call.session.closing = true;
         return Ok(());
     }
+
     let [no_save, save, now, force, abort] = parse_shutdown_options(call.arguments)?;
     if save && no_save || abort && (no_save || save || now || force) {
         return Err(syntax_error());
     }
+
     let storage = call.node.storage();
     if abort {
         return Err(Value::err(if storage.is_draining() {
@@ -63,12 +65,14 @@ pub(super) async fn shutdown(call: &mut Call<'_>) -> Result<(), Value> {
             "No shutdown in progress."
         }));
     }
+
     if save && let Err(error) = save_after_others(call).await {
         tracing::error!(%error, force, "SHUTDOWN SAVE could not save");
         if !force {
             return Err(Value::err("Errors trying to SHUTDOWN. Check logs."));
         }
     }
+
     tracing::info!(addr = %call.session.client.addr, "a Redis client has requested a shutdown");
     storage.request_stop(if now { StopRequest::WithoutDelay } else { StopRequest::Graceful });
     call.session.blocked = Some(BlockedCommand::without_keys(Awaited::Shutdown, None));

@@ -313,6 +313,7 @@ impl Tracker {
                 }
                 Err(_) => {}
             }
+
             if last_check.elapsed() >= TRACKING_CHECK_INTERVAL {
                 last_check = Instant::now();
                 let mut state = self.state.lock();
@@ -386,6 +387,7 @@ impl TrackerState {
             ChangeKind::AcquiredSlots(..) => return,
         };
         let key = Bytes::copy_from_slice(changed.user_key());
+
         // Clients that have disconnected count as affected, which removes their entries.
         let may_read =
             |client_id| self.clients.get(&client_id).is_none_or(|client| client.mailbox.may_read(changed));
@@ -404,6 +406,7 @@ impl TrackerState {
                 }
             }
         }
+
         self.keys.update(&key, |clients| {
             clients
                 .invalidate(as_of, may_read, |client_id| notify(&self.clients, client_id, vec![key.clone()]));

@@ -103,6 +103,7 @@ impl Tracking {
                 (&frames[..count], count)
             }
         };
+
         let tracks_reads = match self.mode {
             TrackingMode::Always => true,
             TrackingMode::OptIn => self.caching == Some(true),
@@ -111,6 +112,7 @@ impl Tracking {
             TrackingMode::Broadcast => queued.is_some() && !self.no_loop,
         };
         self.caching = None;
+
         let commands = commands.iter().filter_map(|frame| {
             Some((
                 command_table::find(&frame[0]).filter(|entry| entry.spec.accepts_arity(frame.len()))?,
@@ -125,6 +127,7 @@ impl Tracking {
                 self.record_writes(entry, frame);
             }
         }
+
         count
     }
 

@@ -61,10 +61,12 @@ pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
     if call.session.listener_kind == ListenerKind::Standalone {
         return Err(Value::err("This instance has cluster support disabled"));
     }
+
     let (subcommand, arguments) = call.arguments.split_first().ok_or_else(syntax_error)?;
     let topology = call.shared.routes.current(call.node)?;
     let report =
         ClusterReport { cluster: call.node.storage().cluster_id().unwrap_or_default(), topology: &topology };
+
     let name = subcommand.to_ascii_lowercase();
     Ok(match (name.as_slice(), arguments) {
         (b"slots", []) => report.slots(),
@@ -77,6 +79,7 @@ pub(super) async fn run(call: &Call<'_>) -> Result<Value, Value> {
         (b"getkeysinslot", [slot, count]) => keys(call, slot, count).await?,
         (b"replicas" | b"slaves", [node]) => report.replicas_of(node),
         (b"help", []) => help("CLUSTER", HELP),
+
         (
             b"count-failure-reports"
             | b"links"

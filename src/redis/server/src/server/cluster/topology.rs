@@ -154,6 +154,7 @@ impl ClusterReport<'_> {
         let master = self.master_of(node);
         let role = if master.is_some() { "slave" } else { "master" };
         let me = if node == self.topology.me { "myself," } else { "" };
+
         let (fails, contact_ms, link) = match self.topology.health.get(&node) {
             None => ("", 0, "connected"),
             Some(&PeerHealth { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
@@ -165,6 +166,7 @@ impl ClusterReport<'_> {
         };
         let master = master.map_or_else(|| "-".to_owned(), |master| self.id(master));
         let epoch = self.topology.epoch;
+
         let mut line =
             format!("{id} {host}:{port}@{peers} {me}{role}{fails} {master} 0 {contact_ms} {epoch} {link}");
         for range in self.topology.slots.iter().filter(|range| range.contact == Some(node)) {
@@ -186,11 +188,13 @@ impl ClusterReport<'_> {
         };
         let led_by_one =
             |state| move |range: &ServedSlots| range.leader.is_some_and(|leader| self.state(leader) == state);
+
         let assigned = count(&|_| true);
         let ok = count(&led_by_one(PeerState::Alive));
         let suspected = count(&led_by_one(PeerState::Suspect));
         let leaders: BTreeSet<_> = ranges.iter().filter_map(|range| range.leader).collect();
         let state = if ok + suspected == u32::from(SLOTS) { "ok" } else { "fail" };
+
         let lines = BTreeMap::from([
             ("cluster_current_epoch", self.topology.epoch.to_string()),
             ("cluster_enabled", "1".to_owned()),
