@@ -93,6 +93,7 @@ impl RunningImport<'_, '_> {
                 break;
             }
         }
+
         let min_replicas = self.setting(MIN_REPLICAS).await?;
         let max_lag = self.setting(MAX_LAG).await?;
         // An earlier cut-over may have left the Redis read-only.
@@ -101,9 +102,11 @@ impl RunningImport<'_, '_> {
         if max_lag == "0" && writable != "0" {
             undo += &format!(", then CONFIG SET {MAX_LAG} 0");
         }
+
         // Print the undo command first: this process may be killed while the source is read-only.
         notice(&format!("Stopping writes on {}. To undo that, send it: {undo}", self.address));
         let mut report = CutOverReport { source: self.address.to_string(), undo, ..CutOverReport::default() };
+
         let started = Instant::now();
         let mut signals = Signals::new()?;
         let result = tokio::select! {
@@ -112,6 +115,8 @@ impl RunningImport<'_, '_> {
         };
         report.took_ms = started.elapsed().as_millis() as u64;
         let Err(mut failure) = result else { return Ok(report) };
+
+        // The cut-over has failed, so restore the settings that the Redis had before.
         let restored = match self.set(MIN_REPLICAS, &min_replicas).await {
             Ok(()) => self.set(MAX_LAG, &max_lag).await,
             failed => failed,
@@ -142,6 +147,7 @@ impl RunningImport<'_, '_> {
         }
         self.set(MIN_REPLICAS, REPLICAS_NEVER).await?;
         self.catch_up(feed).await?;
+
         let differences = self.verify(report).await?;
         if let Some(first) = differences.first() {
             for difference in differences.iter().take(IMPORT_REPORTED_KEYS_MAX) {
@@ -157,6 +163,7 @@ impl RunningImport<'_, '_> {
             )
             .hint(hint));
         }
+
         // Clients write to this cluster from now on. Running the import again must not overwrite those
         // writes.
         let namespaces = self.imported_namespaces();
@@ -217,6 +224,7 @@ impl RunningImport<'_, '_> {
         source_keys: u64,
     ) -> Result<(), Failure> {
         let namespace = comparison.namespace;
+
         let progress = self.importer.start_comparison(namespace).await;
         let mut in_target = BTreeSet::new();
         let mut scan = self.importer.target.scan(namespace);
@@ -226,6 +234,7 @@ impl RunningImport<'_, '_> {
                 .extend(keys.iter().map(|key| key_id(key)).filter(|id| self.ledger.contains(namespace, *id)));
         }
         drop(progress);
+
         let progress = Progress::start(self.importer.format, "verifying", Unit::Keys).with_total(source_keys);
         let mut scan = self.source.scan(namespace).await?;
         while let Some(mut keys) = self.source.next_page(&mut scan).await? {
@@ -233,6 +242,9 @@ impl RunningImport<'_, '_> {
             keys.retain(|key| !in_target.remove(&key_id(key)));
             self.compare_keys(comparison, &keys).await?;
         }
+
+        // The remaining keys were imported, but the scan of the source did not return them. Only
+        // their ids are known, so scan the target again for their names.
         if in_target.is_empty() {
             return Ok(());
         }
@@ -328,11 +340,13 @@ fn is_large(entry: &Entry) -> bool {
 /// either side.
 fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -> Option<&'static str> {
     let tolerance_ms = IMPORT_TTL_TOLERANCE.as_millis() as u64;
+
     let source_ttl =
         source.and_then(|entry| entry.deadline).map(|deadline| deadline.saturating_sub(wall_ms()));
     let target_ttl = target.as_ref().and_then(|entry| entry["expires_in_ms"].as_u64());
     let is_expiring = |ttl: Option<u64>| ttl.is_some_and(|ttl| ttl <= tolerance_ms);
     let soon_ms = wall_ms() + tolerance_ms;
+
     let (source, target) = match (source, target) {
         (None, None) => return None,
         (None, Some(_)) => {
@@ -344,6 +358,7 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
         }
         (Some(source), Some(target)) => (source, target),
     };
+
     let has_expiring_field = source.content.field_deadline().is_some_and(|deadline| deadline <= soon_ms);
     if is_large(source) || has_expiring_field {
         let kind = source.content.collection().map(|collection| collection.kind().name());
@@ -353,6 +368,7 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
     } else if entry_json(source).map(comparable).ok() != Some(comparable(target)) {
         return Some("the values differ");
     }
+
     let source_ttl = source_ttl.unwrap_or(u64::MAX);
     let target_ttl = target_ttl.unwrap_or(u64::MAX);
     let is_shortened = limits_ttl && target_ttl < source_ttl;

@@ -69,6 +69,7 @@ fn value(line: &Line<'_>) -> anyhow::Result<(Bytes, Content)> {
             RdbValue::Collection(collection) => Ok((Bytes::new(), Content::Collection(collection))),
         };
     }
+
     let (value, is_text) = match (line.value, line.value_b64) {
         (_, Some(value)) => (value, false),
         (Some(value), None) => (value, true),
@@ -77,11 +78,13 @@ fn value(line: &Line<'_>) -> anyhow::Result<(Bytes, Content)> {
     if let Some(kind) = &line.kind {
         return Ok((Bytes::new(), Content::Collection(collection(kind, value, is_text)?)));
     }
+
     let (value, implied) = if is_text {
         json_value(value).map_err(|error| anyhow!(error.detail))?
     } else {
         (bytes(&parse::<String>(value)?)?.into(), Content::Octets)
     };
+
     let Some(content_type) = &line.content_type else { return Ok((value, implied)) };
     match content_of(Some(content_type.as_bytes()), &value) {
         Ok(content) => Ok((value, content)),
@@ -102,12 +105,14 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> anyhow::Result<Col
             }
             Ok(Collection::Hash(hash.into()))
         }
+
         "list" => {
             let elements = parse::<Vec<String>>(value)?.into_iter().map(string);
             Ok(Collection::List(
                 elements.collect::<Result<Vec<_>, _>>()?.into_iter().map(Bytes::from).collect::<PagedList>(),
             ))
         }
+
         "set" => {
             let mut set = Dict::default();
             for member in parse::<Vec<String>>(value)? {
@@ -115,6 +120,7 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> anyhow::Result<Col
             }
             Ok(Collection::Set(set))
         }
+
         "zset" => {
             let mut members = Vec::new();
             for (member, score) in parse::<Vec<(String, serde_json::Value)>>(value)? {
@@ -126,6 +132,7 @@ fn collection(kind: &str, value: &RawValue, is_text: bool) -> anyhow::Result<Col
             set.insert_all(&members);
             Ok(Collection::SortedSet(set))
         }
+
         other => Err(anyhow!("unknown type {other:?}: a collection must be hash, list, set or zset")),
     }
 }

@@ -130,6 +130,7 @@ pub(crate) fn print_result(
     } else {
         format!("{} written", plural(written, "key"))
     };
+
     if let Some(deleted) = deleted {
         text += &format!(", {deleted} deleted");
     }
@@ -145,10 +146,12 @@ pub(crate) fn print_result(
         }
     }
     text += &format!(", in {:.1} s", started.elapsed().as_secs_f64());
+
     if let Some(report) = cut_over {
         text += &format!("\n{report}");
         result["cut_over"] = json!(report);
     }
+
     Ok(session.output.result(&text, &result)?)
 }
 
@@ -179,11 +182,13 @@ impl Importer<'_> {
         let endpoints = endpoints.map_err(|error| {
             Failure::usage("Invalid HTTP address of the cluster to import from", error.to_string())
         })?;
+
         // Download the backup first, so that the source cluster does not wait for the import.
         let directory = tempfile::tempdir()?;
         let storage = BackupStorage::Dir(directory.path().to_owned());
         let saved =
             backup::take_backup(&session.client.inner_at(endpoints), &storage, None, self.format).await?;
+
         let names = backup::namespace_names(&saved.head, args.ns.as_deref())?;
         let source = |is_hot| KeySource::Backup {
             storage: &storage,
@@ -196,9 +201,11 @@ impl Importer<'_> {
         if args.dry_run {
             return Ok(());
         }
+
         backup::create_namespaces(session, &mut self.sender, &saved.head, args.ns.as_deref()).await?;
         backup::raise_versions(session, &names).await?;
         backup::restore_libraries(session, &mut self.sender, &saved.head, &names, args.replace).await?;
+
         let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);
         if args.hot_first {
             self.write(&source(Some(true))).await?;
@@ -234,6 +241,8 @@ impl Importer<'_> {
                 copy.path()
             }
         };
+
+        // The first byte identifies the format: `REDIS` or `VALKEY` begins an RDB dump.
         let mut first = Vec::new();
         File::open(path)?.take(1).read_to_end(&mut first)?;
         let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };
@@ -252,10 +261,12 @@ impl Importer<'_> {
             }
             _ => KeySource::Lines { path, namespace: args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT) },
         };
+
         let survey = self.validate(&source).await?;
         if args.dry_run {
             return Ok(());
         }
+
         self.create_namespace().await;
         self.import_libraries(&survey.libraries, &BTreeSet::new()).await?;
         let _progress = self.sender.start_progress("writing").with_total(survey.keys + survey.expired);

@@ -38,12 +38,14 @@ impl Importer<'_> {
         if source.is_empty() && owned.is_empty() {
             return Ok(imported);
         }
+
         let args = self.args;
         let namespace = args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT);
         let mut existing = BTreeMap::new();
         for code in self.target.libraries(namespace).await? {
             existing.insert(name_of(&code), code);
         }
+
         let mut to_load = Vec::new();
         for code in source {
             let name = name_of(code);
@@ -63,11 +65,14 @@ impl Importer<'_> {
                 imported.conflicts.push(conflict);
             }
         }
+
+        // Delete the libraries that an earlier run wrote and that the source no longer has.
         for name in existing.keys().filter(|name| owned.contains(*name)) {
             let arguments = [b"DELETE".as_slice(), name.as_bytes()];
             function_command(&self.target.client, namespace, &arguments).await.map_err(write_failed)?;
             self.sender.record_other_change();
         }
+
         imported.owned.extend(self.load_libraries(namespace, to_load).await?);
         Ok(imported)
     }
@@ -79,7 +84,9 @@ impl Importer<'_> {
         mut to_load: Vec<(String, Bytes)>,
     ) -> Result<Vec<String>, Failure> {
         let mut loaded = Vec::new();
-        // If a function has moved to another library, that one is refused until the first has been replaced.
+        // If a function has moved from one library to another, the new library is refused until the
+        // old one has been replaced. Refused libraries are therefore retried until a pass loads
+        // none.
         loop {
             let loaded_before = loaded.len();
             let mut problems = Vec::new();
@@ -100,6 +107,7 @@ impl Importer<'_> {
                     Err(error) => return Err(write_failed(error)),
                 }
             }
+
             if loaded.len() == loaded_before {
                 for problem in problems {
                     self.checker.report(problem);

@@ -15,7 +15,7 @@ pub(crate) const IMPORT_REPORTED_KEYS_MAX: usize = 20;
 /// How long an import waits for more of the replication stream when it knows that it is behind.
 pub(crate) const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Maximum number of catch-up rounds before an import's cut-over stops writes at the source anyway.
+/// Maximum number of catch-up passes before an import's cut-over stops writes at the source anyway.
 pub(crate) const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
 
 /// The number of keys of each namespace whose values a cut-over compares.

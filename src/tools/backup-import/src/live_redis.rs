@@ -77,6 +77,7 @@ impl RunningImport<'_, '_> {
         if args.cut_over {
             self.require_primary().await?;
         }
+
         for (database, keys) in self.source.key_counts().await? {
             if self.source.mapping.namespace_of(database).is_none() {
                 warn_labelled(&format!(
@@ -85,6 +86,7 @@ impl RunningImport<'_, '_> {
                 ));
             }
         }
+
         let offset = self.resume_offset().await?;
         let mut feed =
             ReplicationStream::attach(&self.address, offset.as_ref(), self.importer.format).await?;
@@ -95,6 +97,7 @@ impl RunningImport<'_, '_> {
         if args.dry_run {
             return Ok(None);
         }
+
         let result = self.replicate(&feed).await;
         if result.is_err() && feed.needs_full_copy() {
             // Resuming would fail at the same replicated command, so force a full copy next time.
@@ -163,11 +166,13 @@ impl RunningImport<'_, '_> {
         let mapping = self.source.mapping.clone();
         let source = KeySource::Dump { path, mapping: &mapping };
         let mut survey = source.survey(&mut self.importer.checker, true, self.importer.format).await?;
+
         if !args.dry_run {
             self.open_ledger().await?;
             self.save_offset(None).await?;
             self.copy_libraries(&survey.libraries).await?;
         }
+
         for namespace in self.imported_namespaces() {
             survey.ids.entry(namespace).or_default();
         }
@@ -189,6 +194,7 @@ impl RunningImport<'_, '_> {
         if args.dry_run {
             return Ok(());
         }
+
         let _progress = self.importer.sender.start_progress("writing").with_total(keys_to_write);
         let (Importer { checker, sender, .. }, ledger, new_ids) =
             (&mut *self.importer, &self.ledger, &survey.ids);
@@ -355,6 +361,7 @@ impl RunningImport<'_, '_> {
         let replaces = self.importer.args.replace;
         for keys in keys.chunks(IMPORT_FETCH_KEYS) {
             let values = self.source.fetch(namespace, keys, &mut self.importer.checker).await?;
+
             let mut new_keys = Vec::new();
             let mut new_values = Vec::new();
             let mut deleted = Vec::new();
@@ -373,6 +380,7 @@ impl RunningImport<'_, '_> {
                     (None, false) => {}
                 }
             }
+
             if !replaces {
                 let existing = self.importer.target.entries(namespace, &new_keys, false).await?;
                 let mut absent = Vec::new();
@@ -384,11 +392,13 @@ impl RunningImport<'_, '_> {
                 }
                 new_values = absent;
             }
+
             let added: Vec<KeyId> = new_values.iter().map(|value| key_id(value.key.user_key())).collect();
             self.ledger.add(namespace, &added).await?;
             for value in new_values {
                 self.importer.sender.put_as(namespace, value, replaces).await?;
             }
+
             self.importer.sender.flush().await?;
             self.ledger.remove(namespace, &deleted).await?;
         }

@@ -27,8 +27,8 @@ const LOADING_PAUSE: Duration = Duration::from_secs(1);
 /// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
 const VALUE_BYTES_MAX: usize = 512 << 20;
-/// The newest Valkey whose RDB format the import reads. A replica that announces no version gets RDB version
-/// 11, and its synchronisation fails if a hash has field deadlines.
+/// The newest Valkey whose RDB format the import reads. A replica that announces no version gets
+/// RDB version 11, and its synchronisation fails if a hash has fields with expiry times.
 const VALKEY_VERSION: &str = "9.1.0";
 
 /// A position in a Redis replication stream.
@@ -97,8 +97,9 @@ impl ReplicationStream {
     ) -> Result<Self, Failure> {
         let mut redis = address.connect().await?;
         redis.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-        // Redis lacks this option, so an error reply is ignored.
+        // Only Valkey has this option, so the error reply of a Redis is ignored.
         redis.pipeline(&[command(&["REPLCONF", "version", VALKEY_VERSION])]).await?;
+
         let (replication_id, next) = match from {
             Some(position) => (position.replication_id.as_str(), (position.offset + 1).to_string()),
             None => ("?", "-1".to_owned()),
@@ -114,6 +115,7 @@ impl ReplicationStream {
             progress.counter.set_detail("waiting for Redis to load its data");
             sleep(LOADING_PAUSE).await;
         };
+
         let arguments: Vec<&str> = reply.split_ascii_whitespace().collect();
         let (replication_id, offset, dump) = match (&arguments[..], from) {
             (["+FULLRESYNC", history, offset], _) => {
@@ -124,6 +126,7 @@ impl ReplicationStream {
             (["+CONTINUE"], Some(position)) => (position.replication_id.clone(), position.offset, None),
             _ => return Err(psync_refused(&reply)),
         };
+
         let shared = Arc::new(Shared::default());
         let database = if dump.is_none() { from.map_or(0, |position| position.database) } else { 0 };
         *shared.changed.lock() = PendingChanges { offset, database, ..PendingChanges::default() };
@@ -198,6 +201,7 @@ async fn receive_dump(redis: &mut RedisConnection, received: &Counter) -> Result
     received.set_detail("waiting for Redis to create the RDB dump");
     let head = next_line(redis).await?;
     received.set_detail("");
+
     let mut file = NamedTempFile::new()?;
     let head = head.strip_prefix('$').ok_or_else(|| psync_refused(&head))?;
     match head.strip_prefix("EOF:") {
@@ -226,6 +230,7 @@ async fn receive_dump(redis: &mut RedisConnection, received: &Counter) -> Result
             }
         }
     }
+
     file.flush()?;
     file.rewind()?;
     Ok(file)
@@ -255,6 +260,7 @@ impl FeedReader {
         // After a diskless sync the Redis sends nothing until the first acknowledgement.
         let mut acknowledge_at = Instant::now();
         let mut consumed = self.offset;
+
         loop {
             let before = self.redis.buffer.len();
             let next = parser.next(&mut self.redis.buffer);
@@ -264,16 +270,19 @@ impl FeedReader {
             if next.is_some() || !parser.is_within_command() {
                 self.offset = consumed;
             }
+
             if let Some(arguments) = next {
                 self.record(&arguments)?;
                 continue;
             }
+
             self.look_up_keys().await?;
             self.publish_offset();
             if Instant::now() >= acknowledge_at {
                 acknowledge_at = Instant::now() + ACK_INTERVAL;
                 self.redis.send(&[command(&["REPLCONF", "ACK", &self.offset.to_string()])]).await?;
             }
+
             if let Ok(received) = timeout_at(acknowledge_at, self.redis.receive()).await {
                 received?;
             }
@@ -296,6 +305,7 @@ impl FeedReader {
                 argument.and_then(|argument| std::str::from_utf8(argument).ok()?.parse::<u32>().ok());
             number.ok_or_else(|| StreamEnd::UnknownKeys(format!("{name} has an invalid database number")))
         };
+
         let mut changed = self.shared.changed.lock();
         match (name.as_str(), arguments) {
             ("SELECT", _) => self.database = database(arguments.get(1))?,
@@ -336,6 +346,7 @@ impl FeedReader {
         if unknown.is_empty() {
             return Ok(());
         }
+
         let requests: Vec<Vec<Bytes>> = unknown
             .iter()
             .map(|(_, arguments)| [command(&["COMMAND", "GETKEYS"]), arguments.clone()].concat())
@@ -345,6 +356,7 @@ impl FeedReader {
             .pipeline(&requests)
             .await
             .map_err(|failure| StreamEnd::Disconnected(failure.detail))?;
+
         for ((database, arguments), reply) in unknown.iter().zip(replies) {
             // An unknown write without keys could have changed anything.
             let Some(keys) = reply.strings().filter(|keys| !keys.is_empty()) else {

@@ -70,6 +70,7 @@ impl RedisAddress {
     pub fn parse(url: &str, tls: Option<Dialer>) -> Result<Self, Failure> {
         let wrong =
             |reason: &str| Failure::usage("Invalid Redis URL", format!("{}: {reason}", redact_url(url)));
+
         let (is_tls, rest) = match (url.strip_prefix("rediss://"), url.strip_prefix("redis://")) {
             (Some(rest), _) => (true, rest),
             (None, Some(rest)) => (false, rest),
@@ -78,6 +79,7 @@ impl RedisAddress {
         if is_tls && tls.is_none() {
             return Err(wrong("rediss:// needs --ca-file with the CA that signed the server's certificate"));
         }
+
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if rest.contains(['?', '#']) {
             return Err(wrong("query parameters are not supported"));
@@ -89,11 +91,13 @@ impl RedisAddress {
                 Some(number.parse().map_err(|_| wrong("the path must be a database number, such as /0"))?)
             }
         };
+
         let authority: hyper::http::uri::Authority =
             host_port.parse().map_err(|_| wrong("expected HOST[:PORT]"))?;
         if authority.host().is_empty() || (authority.port_u16().is_none() && authority.host() != host_port) {
             return Err(wrong("expected HOST[:PORT]"));
         }
+
         let decode = |text: &str| {
             Some(percent_decode_str(text).decode_utf8_lossy().into_owned()).filter(|text| !text.is_empty())
         };
@@ -116,6 +120,7 @@ impl RedisAddress {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::unavailable("The Redis cannot be reached", format!("{self}: {error}"))
         };
+
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         let tcp = TcpStream::connect((host, self.port)).await.map_err(|error| failed(&error))?;
         tcp.set_nodelay(true)?;
@@ -124,11 +129,13 @@ impl RedisAddress {
             None => Box::new(tcp),
         };
         let mut redis = RedisConnection { stream, buffer: BytesMut::new() };
+
         if let Some(password) = &self.password {
             let user = self.user.iter().map(String::as_str);
             let arguments: Vec<&str> =
                 std::iter::once("AUTH").chain(user).chain([password.as_str()]).collect();
-            // A Redis that does not know AUTH repeats the arguments in its error.
+            // A Redis that does not know `AUTH` repeats the arguments in its error, so the password
+            // is removed from the error.
             let replies = redis.pipeline(&[command(&arguments)]).await;
             only_reply(replies.map_err(|failure| failed(&failure.detail))?).map_err(|failure| {
                 let detail = failure.detail.split(", with args").next().unwrap_or_default();
@@ -137,6 +144,7 @@ impl RedisAddress {
                 Failure { detail, ..failure }
             })?;
         }
+
         Ok(redis)
     }
 }
@@ -215,6 +223,7 @@ impl RedisConnection {
             let malformed = || io::Error::new(io::ErrorKind::InvalidData, "Redis sent a malformed reply");
             let (kind, rest) = line.split_at_checked(1).ok_or_else(malformed)?;
             let number = || rest.parse::<i64>().map_err(|_| malformed());
+
             Ok(match kind {
                 "+" => RedisReply::Text(Bytes::copy_from_slice(rest.as_bytes())),
                 "-" => RedisReply::Error(rest.to_owned()),

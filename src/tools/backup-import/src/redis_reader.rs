@@ -117,6 +117,7 @@ impl LiveSource {
         let databases = self.databases_of(namespace).await?;
         let now_ms = wall_ms();
         let mut replies = self.dump_keys(&databases, keys).await?.into_iter();
+
         let mut values = vec![None; keys.len()];
         let mut found_in = vec![None; keys.len()];
         for &database in &databases {
@@ -129,11 +130,13 @@ impl LiveSource {
                     }
                     _ => return Err(unexpected("PTTL or DUMP returned the wrong type")),
                 };
+
                 let first = *found_in[index].get_or_insert(database);
                 if first != database {
                     checker.report(name_collision(key, first, database));
                     continue;
                 }
+
                 match decode(database, key, &payload, deadline_ms) {
                     Ok(None) => {}
                     Ok(Some(value)) => match checker.problem(namespace, &value, true).await? {
@@ -144,6 +147,7 @@ impl LiveSource {
                 }
             }
         }
+
         checker.require_valid()?;
         Ok(values)
     }

@@ -117,11 +117,13 @@ impl KeySource<'_> {
         let mut survey = SourceSurvey::default();
         let mut unsupported = BTreeMap::<String, u64>::new();
         let now_ms = wall_ms();
+
         let (unit, total) = match *self {
             Self::Dump { path, .. } | Self::Lines { path, .. } => (Unit::Bytes, path.metadata()?.len()),
             Self::Backup { keys, .. } => (Unit::Keys, keys),
         };
         let progress = Progress::start(format, "validating", unit).with_total(total);
+
         self.each(&progress.counter, async |item| {
             match item {
                 SourceItem::Unsupported { type_name, problem } => {
@@ -156,6 +158,7 @@ impl KeySource<'_> {
             Ok(())
         })
         .await?;
+
         // Only the first invalid keys are printed, but every type is named.
         for (type_name, keys) in unsupported {
             warn_labelled(&format!("unsupported type: {type_name} ({})", plural(keys, "key")));
@@ -163,6 +166,7 @@ impl KeySource<'_> {
         if !survey.libraries.is_empty() {
             notice(&format!("Function libraries in the source: {}", survey.libraries.len()));
         }
+
         checker.require_valid()?;
         Ok(survey)
     }
@@ -235,6 +239,7 @@ async fn each_of_dump(
     // The first database in which each key name occurs. Names collide only in a shared namespace.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
+
     rdb::for_each_item(path, bytes_read, async |item| {
         let dumped = match item {
             RdbItem::Key(dumped) => *dumped,
@@ -253,6 +258,7 @@ async fn each_of_dump(
             }
             RdbItem::Invalid { .. } | RdbItem::Unsupported { .. } | RdbItem::End => return Ok(()),
         };
+
         let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };
         if mapping.namespace.is_some() {
             if dumped.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
@@ -264,6 +270,7 @@ async fn each_of_dump(
                 return take(SourceItem::Invalid(name_collision(&dumped.key, first, dumped.database))).await;
             }
         }
+
         match rdb::convert_key(dumped) {
             Ok(Some(key)) => take(SourceItem::Key(&namespace, key)).await,
             Ok(None) => Ok(()),

@@ -125,8 +125,8 @@ impl ImportTarget {
         TargetScan { target: self.clone(), namespace: namespace.to_owned(), cursor: None, is_finished: false }
     }
 
-    /// Reads keys, in the JSON form of the HTTP API. A batch does not invoke the namespace's loader. Without
-    /// `values`, they are returned empty.
+    /// Reads keys, in the JSON form of the HTTP API. It uses a batch, which does not invoke the
+    /// namespace's loader. If `values` is false, the entries are returned with empty values.
     pub(crate) async fn entries(
         &self,
         namespace: &str,
@@ -137,6 +137,7 @@ impl ImportTarget {
         struct Response {
             results: Vec<Value>,
         }
+
         let mut entries = Vec::with_capacity(keys.len());
         while entries.len() < keys.len() {
             let before = entries.len();
@@ -145,6 +146,7 @@ impl ImportTarget {
             let response: Option<Response> = self
                 .read(ApiRequest::new(Method::POST, format!("/v1/batch?values={values}")).json(&body))
                 .await?;
+
             for result in response.unwrap_or_default().results {
                 match result["status"].as_u64() {
                     Some(200) => entries.push(Some(result)),
@@ -159,10 +161,12 @@ impl ImportTarget {
                     }
                 }
             }
+
             if entries.len() == before {
                 return Err(unexpected("a batch returned no results"));
             }
         }
+
         Ok(entries)
     }
 }

@@ -44,12 +44,14 @@ impl KeyChecker {
     ) -> Result<Option<String>, Failure> {
         let Some(entry) = &key.entry else { return Ok(None) };
         let describe = |reason: String| Ok(Some(describe(key.key.user_key(), &reason)));
+
         if namespace.parse::<u32>().is_ok_and(|number| number >= NUMBERED_NAMESPACES.into()) {
             let last = NUMBERED_NAMESPACES - 1;
             return describe(format!(
                 "database {namespace} is above the last one, {last}; use --namespace NAME"
             ));
         }
+
         let value_bytes_max = match self.value_bytes_max {
             Some(bytes) => bytes,
             None => *self.value_bytes_max.insert(self.target.value_bytes_max(namespace).await?),
@@ -61,6 +63,7 @@ impl KeyChecker {
                 "the value has {bytes} bytes, the limit is {value_bytes_max} (--value-max of the nodes)"
             ));
         }
+
         if is_collection && is_from_rdb {
             return Ok(None);
         }

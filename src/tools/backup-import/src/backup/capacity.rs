@@ -27,7 +27,7 @@ struct Amount {
 /// counted by slot.
 #[derive(Debug)]
 pub(super) struct Demand {
-    /// Keys with an earlier deadline are not restored.
+    /// Keys with an earlier expiry time are not restored.
     expired_ms: u64,
     slots: BTreeMap<NamespaceId, BTreeMap<Slot, Amount>>,
     largest_string_bytes: usize,
@@ -71,6 +71,7 @@ impl Demand {
                 self.largest_string_bytes
             );
         }
+
         let groups = || cluster.groups.iter().filter(|group| group.id != 0 && group.slots > 0);
         let mut kept: BTreeMap<NamespaceId, u64> =
             existing.values().map(|view| (view.db, view.bytes)).collect();
@@ -82,6 +83,7 @@ impl Demand {
             let Some(settings) = own.or(head.namespaces.get(id).map(|saved| &saved.settings)) else {
                 continue;
             };
+
             for group in groups() {
                 let need = self.of_group(cluster, group, |namespace| namespace == *id);
                 let [keys, bytes] = [need.keys, need.bytes].map(|amount| for_all_slots(amount, group.slots));
@@ -100,6 +102,8 @@ impl Demand {
                 }
             }
         }
+
+        // Each node needs memory for its share of the restored keys and of the other namespaces.
         let kept_bytes: u64 = kept.values().sum();
         for node in &cluster.nodes {
             let Some(most) = node.memory_max_bytes.map(keys_bytes_max) else { continue };
@@ -117,6 +121,7 @@ impl Demand {
                 );
             }
         }
+
         Ok(())
     }
 

@@ -147,6 +147,7 @@ impl ExactRestore<'_> {
             if listed_as != view.name {
                 continue;
             }
+
             let number = view.db.to_string();
             let mut sources = Vec::new();
             for (&id, name) in self.names {
@@ -162,10 +163,12 @@ impl ExactRestore<'_> {
                     return Err(Failure::error("The backup was not restored", detail));
                 }
             }
+
             if !sources.is_empty() {
                 affected.push((view, sources));
             }
         }
+
         Ok(affected)
     }
 

@@ -200,9 +200,11 @@ async fn schedule_backups(
         // The schedule has just been deleted, or there was none.
         _ => return Ok(session.output.result("No backups are scheduled.", &json!({ "enabled": false }))?),
     };
+
     if session.output.format == Format::Json {
         return Ok(session.output.json(&response.body)?);
     }
+
     let current: BackupSchedule = response.read()?;
     let status = current.status(wall_ms());
     if status.state.is_problem() {
@@ -214,6 +216,7 @@ async fn schedule_backups(
             "the location was not tested on nodes {nodes:?}; set the schedule again once they are up"
         ));
     }
+
     let is_ahead = current.ahead_ms(wall_ms()).is_some();
     let BackupSchedule { location, every_ms, full_every_ms, keep_ms, last_ms, .. } = current;
     let [every, full, keep] = [every_ms, full_every_ms, keep_ms].map(units::format_duration);
@@ -411,10 +414,12 @@ async fn restore(
     let prompts = options.exact && !options.dry_run && needs_confirmation(options.yes)?;
     let OpenBackup { name, head, keys } = open(storage, selection, Some(&session)).await?;
     let names = namespace_names(&head, only)?;
+
     let mut total = 0;
     let mut census = Census::default();
     let mut index = KeyIndex::default();
     let mut demand = Demand::new(if options.keep_ttl { head.taken_ms } else { wall_ms() });
+
     // Verify the entire backup first, so that a corrupt one changes nothing.
     let in_file = check(keys, format, |copied| {
         census.add(copied);
@@ -430,6 +435,7 @@ async fn restore(
     if only.is_none() {
         census.check_described(&names)?;
     }
+
     let target = ImportTarget { client: session.client.inner() };
     if options.exact {
         let cluster: ClusterView = session.client.call(CliRequest::get("/v1/cluster")).await?.read()?;
@@ -443,6 +449,7 @@ async fn restore(
             )
         })?;
     }
+
     let comparison =
         ExactRestore { target, head: &head, names: &names, is_explicit: only.is_some(), index, format };
     if options.dry_run {
@@ -454,6 +461,7 @@ async fn restore(
     if prompts {
         confirm(&describe(&name, &comparison.plan().await?))?;
     }
+
     let replaces = options.replace || options.exact;
     let mut sender = KeySender::new(&session, replaces, options.rate);
     let result = async {
@@ -470,6 +478,7 @@ async fn restore(
         Ok::<_, Failure>(deletes)
     }
     .await;
+
     let (deletes, mut counts) = sender.finish(result).await?;
     counts.written -= deletes.written;
     counts.expired -= deletes.expired;
@@ -600,15 +609,19 @@ pub(crate) async fn create_namespaces(
     let client = session.client.inner();
     let listed = session.client.call(CliRequest::get("/v1/namespaces")).await?;
     let existing: Vec<NamespaceView> = listed.rows("namespaces")?;
-    // In ascending order, because the cluster assigns the numbers of new namespaces in that order.
+
+    // The namespaces are created in ascending order, because the cluster assigns the numbers of new
+    // namespaces in that order.
     for (&db, saved) in &head.namespaces {
         if !is_selected(only, db, &saved.name) {
             continue;
         }
+
         let path = format!("/v1/namespaces/{}", encode(saved.name.as_bytes()));
         let put =
             |body: &serde_json::Value| ApiRequest::new(Method::PUT, path.as_str()).json(body).idempotent();
         let settings = json!(saved.settings);
+
         let known =
             existing.iter().find(|known| known.name == saved.name || known.db.to_string() == saved.name);
         if let Some(known) = known {
@@ -618,6 +631,7 @@ pub(crate) async fn create_namespaces(
             }
             continue;
         }
+
         // Naming a database that is in use would mix its keys with the backup's.
         if existing.iter().all(|other| other.db != db || is_untouched(other)) {
             let mut numbered = settings.clone();
@@ -631,6 +645,7 @@ pub(crate) async fn create_namespaces(
                 Err(error) => return Err(write_failed(error)),
             }
         }
+
         client.call(&put(&settings)).await.map_err(write_failed)?;
         sender.record_other_change();
         warn(&format!(
@@ -638,6 +653,7 @@ pub(crate) async fn create_namespaces(
             saved.name
         ));
     }
+
     Ok(())
 }
 

@@ -1,45 +1,47 @@
 //! Keeps keys and hash fields from expiring while an append-only file is replayed.
 //!
-//! The commands of such a file ran in the past. If `SET k 1 PXAT …` with a deadline that has since passed
-//! deleted the key, a later `PERSIST k` would lose it, and a later `INCR k` would create it again without a
-//! TTL. All deadlines are therefore moved into the far future during the replay, and moved back afterwards.
+//! The commands of such a file ran in the past. If `SET k 1 PXAT …` with an expiry time that has
+//! since passed deleted the key, a later `PERSIST k` would lose it, and a later `INCR k` would
+//! create it again without a TTL. All expiry times are therefore shifted into the far future during
+//! the replay, and shifted back afterwards.
 
 use bytes::Bytes;
 use quorate_commands::protocol::parse::Frame;
 use quorate_state::rdb::RdbValue;
 
-/// The distance by which deadlines are moved: a hundred years, in ms.
+/// The distance by which expiry times are shifted: a hundred years, in ms.
 const SHIFT_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
-/// Later deadlines, from the year 3084 on, are not moved, because they could exceed the range that commands
-/// accept.
+/// The latest expiry time that is shifted, in the year 3084. Later ones could exceed the range that
+/// commands accept.
 const SHIFTED_MS_MAX: u64 = 1 << 45;
 
-/// Returns the deadline to use during the replay.
+/// Returns the expiry time to use during the replay.
 pub(super) fn shift(deadline_ms: u64) -> u64 {
     if deadline_ms <= SHIFTED_MS_MAX { deadline_ms + SHIFT_MS } else { deadline_ms }
 }
 
-/// Returns the original of a deadline, or `None` if it was not moved.
+/// Returns the original of an expiry time, or `None` if it was not shifted.
 pub(super) fn unshift(deadline_ms: u64) -> Option<u64> {
     deadline_ms.checked_sub(SHIFT_MS).filter(|original_ms| *original_ms <= SHIFTED_MS_MAX)
 }
 
-/// Moves the deadlines of the fields of a hash. Returns whether it has any.
+/// Shifts the expiry times of the fields of a hash. Returns whether it has any.
 pub(super) fn shift_fields(value: &mut RdbValue) -> bool {
     let RdbValue::Collection(collection) = value else { return false };
     collection.shift_field_deadlines(SHIFT_MS as i64);
     collection.field_deadline().is_some()
 }
 
-/// Moves the deadlines in a command. Returns whether it sets deadlines of hash fields.
+/// Shifts the expiry times in a command. Returns whether it sets expiry times of hash fields.
 ///
-/// Redis and Valkey log TTLs as deadlines, with one of these commands.
+/// Redis and Valkey log a TTL as an absolute expiry time, with one of the commands below.
 pub(super) fn shift_command(frame: &mut Frame) -> bool {
     let name = frame[0].to_ascii_lowercase();
     let position = |keyword: &str, from: usize| {
         (from..frame.len()).find(|&at| frame[at].eq_ignore_ascii_case(keyword.as_bytes()))
     };
     let after_option = |from: usize| position("pxat", from).or(position("exat", from)).map(|at| at + 1);
+
     let at = match &name[..] {
         b"pexpireat" | b"hpexpireat" => Some(2),
         b"set" => after_option(3),
@@ -52,11 +54,14 @@ pub(super) fn shift_command(frame: &mut Frame) -> bool {
         b"restore" => position("absttl", 4).map(|_| 2).filter(|&at| number(frame, at) != Some(0)),
         _ => None,
     };
+
     if let Some((at, deadline)) = at.and_then(|at| Some((at, number(frame, at)?))) {
-        // Argument 1 is a key.
+        // The previous argument is an option only if `at > 2`. Argument 1 is a key, which could be
+        // named `exat`.
         let unit_ms = if at > 2 && frame[at - 1].eq_ignore_ascii_case(b"exat") { 1000 } else { 1 };
         frame[at] = (shift(deadline.saturating_mul(unit_ms)) / unit_ms).to_string().into();
     }
+
     match &name[..] {
         b"hpexpireat" | b"hsetex" | b"hgetex" => at.is_some(),
         b"restore" => frame.get_mut(3).is_some_and(shift_payload),

@@ -44,7 +44,7 @@ pub(super) struct Loader<'a> {
     node: &'a ClusterNode,
     /// Executes commands. It has no listener.
     resp: Resp,
-    /// Whether commands may follow a dump. Deadlines are then [shifted](super::deadline_shift).
+    /// Whether commands may follow a dump. Expiry times are then [shifted](super::deadline_shift).
     has_commands: bool,
     has_field_deadlines: bool,
     keys: Vec<CopiedKey>,
@@ -103,12 +103,14 @@ impl<'a> Loader<'a> {
         let mut first = Vec::new();
         file.by_ref().take(1).read_to_end(&mut first)?;
         self.select("0".into()).await?;
+
         let mut dump_bytes = 0;
         if !self.has_commands || matches!(first[..], [b'R' | b'V']) {
             dump_bytes =
                 rdb::for_each_item(path, &Counter::default(), async |item| self.add_item(item).await).await?;
             self.flush().await?;
         }
+
         if self.has_commands {
             file.seek(SeekFrom::Start(dump_bytes))?;
             let mut log = CommandLog::new(file, self.node.config().value_max);
@@ -123,6 +125,7 @@ impl<'a> Loader<'a> {
                 warn!(file = %path.display(), "left out the incomplete command or transaction at the end, as Redis does");
             }
         }
+
         self.flush().await
     }
 
@@ -193,12 +196,14 @@ impl<'a> Loader<'a> {
         self.queue(frame).await
     }
 
-    /// Moves all deadlines back, which deletes the keys and fields that have expired.
+    /// Shifts all expiry times back to their original values, which deletes the keys and fields
+    /// that have expired.
     async fn restore_deadlines(&mut self) -> Result<(), Failure> {
         let namespaces =
             self.node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
         for namespace in namespaces {
             self.select(namespace.db.to_string().into()).await?;
+
             let mut hashes = Scan::new(vec!["SCAN".into()], &["TYPE", "hash"]);
             while self.has_field_deadlines
                 && let Some(keys) = hashes.next_page(self).await?
@@ -207,6 +212,7 @@ impl<'a> Loader<'a> {
                     self.restore_field_deadlines(key).await?;
                 }
             }
+
             let mut all = Scan::new(vec!["SCAN".into()], &[]);
             while namespace.expiring > 0
                 && let Some(keys) = all.next_page(self).await?
@@ -219,6 +225,7 @@ impl<'a> Loader<'a> {
                 }
             }
         }
+
         self.flush().await
     }
 
@@ -292,6 +299,7 @@ impl<'a> Loader<'a> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
+
         commands.insert(0, vec!["SELECT".into(), database]);
         let names: Vec<Bytes> = commands.iter().map(|command| command[0].clone()).collect();
         let request = JsonCommands {
@@ -301,6 +309,7 @@ impl<'a> Loader<'a> {
             base64: true,
         };
         let mut replies = self.resp.run_json(request).await;
+
         for (name, reply) in names.iter().zip(&replies) {
             if let Some(error) = reply["error"].as_str() {
                 let remedy = if self.has_commands {
@@ -314,6 +323,7 @@ impl<'a> Loader<'a> {
                 )));
             }
         }
+
         Ok(replies.iter_mut().skip(1).map(|reply| reply["result"].take()).collect())
     }
 }
@@ -327,8 +337,8 @@ fn may_span_databases(frame: &Frame) -> bool {
     })
 }
 
-/// Returns the original of the deadline in a reply, as an argument, or `None` if there is no shifted
-/// deadline.
+/// Returns the original of the expiry time in a reply, as a command argument, or `None` if the
+/// reply has no shifted expiry time.
 fn original_deadline(reply: &Value) -> Option<Bytes> {
     reply.as_u64().and_then(unshift).map(|deadline_ms| deadline_ms.to_string().into())
 }

@@ -53,33 +53,41 @@ fn import_once(config: &Config) -> Result<(), Failure> {
     if !data_dir.is_dir() {
         return Ok(());
     }
+
     let in_data_dir = |error: io::Error| {
         Failure::error("The data of Redis cannot be imported", format!("{}: {error}", data_dir.display()))
     };
     let _lock = lock(data_dir).map_err(in_data_dir)?;
+
     if !data_dir.join(COMPLETE).exists() {
         if data_dir.join(PARTIAL).exists() {
             fs::remove_dir_all(data_dir.join(PARTIAL)).map_err(in_data_dir)?;
         }
+
         let stored = quorate_node::stored_node(data_dir).map_err(|error| failed(format!("{error:#}")))?;
         // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at
         // first.
         if stored.is_some_and(|node| node.in_cluster) {
-            // An unpacked archive also makes the latest dump look foreign, but needs another remedy.
+            // If a copy was unpacked over the data directory, the latest dump also looks foreign.
+            // That case needs another remedy, so it is checked first.
             Generation::check(data_dir).map_err(|error| Failure::error(error.to_string(), ""))?;
             return old_files::refuse_foreign(config);
         }
         let Some(files) = files_to_import(config, stored.is_some()).map_err(with_remedy)? else {
             return old_files::set_aside(config, data_dir);
         };
+
         // Dropping its runtime ends all tasks of the private node, which releases its memory and its files.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(load_into_private_node(config, &files)).map_err(with_remedy)?;
         drop(runtime);
+
         fs::rename(data_dir.join(PARTIAL), data_dir.join(COMPLETE)).map_err(in_data_dir)?;
-        // Otherwise a power loss could undo the import, but not the renaming of its files.
+        // Sync the directory. Otherwise a power loss could undo the import, but not the renaming of
+        // its files.
         File::open(data_dir).and_then(|dir| dir.sync_all()).map_err(in_data_dir)?;
     }
+
     if data_dir.join(COMPLETE).join("node.json").exists() {
         old_files::set_aside(config, &data_dir.join(COMPLETE))?;
     }
@@ -136,10 +144,12 @@ fn warn_of_unused_files(config: &Config, imported: Option<&RedisFiles>) {
 async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(), Failure> {
     let started = Instant::now();
     info!(file = %files.name.display(), "importing the data of Redis; clients get LOADING until it is complete");
+
     let unused_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    // The other settings stay, because they seed the new cluster. Like Redis, the node loads everything and
-    // evicts later, unless the machine is too small for that. Commands would have wrong results after the
-    // eviction of their keys.
+    // The private node keeps the other settings, because they seed the new cluster. Like Redis, it
+    // loads everything and evicts later, unless the machine is too small for that. Eviction is off
+    // if commands are replayed, because they would have wrong results after the eviction of their
+    // keys.
     let private = Config {
         data_dir: config.data_dir.join(PARTIAL),
         peer: unused_port,
@@ -148,6 +158,7 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
         maxmemory_policy: if files.has_commands { EvictionPolicy::None } else { config.maxmemory_policy },
         ..config.clone()
     };
+
     let node =
         ClusterNode::start(private, config.http).await.map_err(|error| failed(format!("{error:#}")))?;
     let loaded = load(&node, files, config.maxmemory_policy).await;
@@ -156,6 +167,7 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
     let stopped = node.shutdown_by(Instant::now() + FIRST_START_TIMEOUT).await;
     let (keys, bytes) = loaded?;
     stopped.map_err(failed)?;
+
     info!(
         keys,
         log_syncs,
