@@ -302,6 +302,7 @@ impl Report {
         if self.done == 0 && self.total.is_none() && !self.detail.is_empty() {
             return self.detail.clone();
         }
+
         let is_bytes = self.unit == Unit::Bytes;
         let amount = |count: u64| if is_bytes { format_bytes(count) } else { count.to_string() };
         let unit = if is_bytes { String::new() } else { format!(" {}", self.unit.name()) };
@@ -312,6 +313,7 @@ impl Report {
             }
             None => format!("{}{unit}", amount(self.done)),
         };
+
         if is_bytes || self.rate >= 10.0 {
             text += &format!(", {}{unit}/s", amount(self.rate.round() as u64));
         } else {
@@ -323,6 +325,7 @@ impl Report {
         if !self.detail.is_empty() {
             text += &format!(" ({})", self.detail);
         }
+
         text
     }
 }
