@@ -115,6 +115,7 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
     if output.format == Format::Json {
         return Ok(output.json(&serde_json::to_vec(&plan).map_err(std::io::Error::other)?)?);
     }
+
     let mut text = format!(
         "{} nodes, each key on {} of them. Each node needs:\n\
          memory   {} for {} keys; --memory-max {}MiB leaves headroom for snapshots and backups\n\
@@ -128,6 +129,7 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
         format_bytes(plan.container_bytes),
         format_bytes(plan.disk_bytes),
     );
+
     if args.writes + args.reads > 0 {
         text += &format!(
             "network  {}/s sent\ncores    {:.1} busy; a core more for snapshots, and as many again if a node fails\n",
@@ -135,6 +137,7 @@ pub(crate) fn run(args: &PlanArgs, mut output: Output) -> Result<(), Failure> {
             plan.cores
         );
     }
+
     text += &format!("Data groups with default settings: {}", plan.groups);
     Ok(output.line(&text)?)
 }

@@ -112,6 +112,7 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
     match command {
         GroupCommand::List => list(session).await,
         GroupCommand::Show { group } => show(session, group).await,
+
         GroupCommand::Add { count } => {
             let start = OperationStart::post(GROUPS, json!({ "count": count }), Subject::Cluster);
             operation::run_with_progress(&mut session, start).await
@@ -130,6 +131,7 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
             change(session, request.json(&json!({ "adds_groups": true })), "groups are added automatically")
                 .await
         }
+
         GroupCommand::AddVoter { group, node } => {
             let path = format!("{GROUPS}/{group}/voters");
             let body = json!({ "node": node });
@@ -145,6 +147,7 @@ pub(crate) async fn run(mut session: ApiSession, command: GroupCommand) -> Resul
                 CliRequest::new(Method::DELETE, format!("{GROUPS}/{group}/placement"), Subject::Group(group));
             change(session, request, &format!("group {group} is placed automatically")).await
         }
+
         GroupCommand::Transfer { group, node } => transfer(session, group, node).await,
         GroupCommand::Snapshot { group } => snapshot(session, group).await,
     }

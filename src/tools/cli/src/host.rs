@@ -1,4 +1,5 @@
-//! Measures the memory and the volume of the machine or container, and fits a node's settings to them.
+//! Measures the memory and the disk of the machine or container, and fits a node's settings to
+//! them.
 
 use quorate_config::load::RawSetting;
 use quorate_config::resource_plan::HostLimits;

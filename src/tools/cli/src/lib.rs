@@ -177,6 +177,7 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> Result<(), Failure> {
     output::set_message_format(cli.global.output);
     let mut output = Output::new(cli.global.output);
+
     match cli.command {
         Subcommands::Serve(args) => serve::run(&args),
         Subcommands::Demo(args) => block_on(demo::run(args, output)),
@@ -195,6 +196,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Completion(args) => version_and_docs::completion(&args, Cli::command(), &mut output),
         Subcommands::Man(args) => version_and_docs::man(&args, help::command(), &mut output),
         Subcommands::Doctor(args) => run_with_session("doctor", cli.global, doctor::run, args),
+
         Subcommands::Get(args) => run_with_session("get", cli.global, kv::get, args),
         Subcommands::Set(args) => run_with_session("set", cli.global, kv::set, args),
         Subcommands::Del(args) => run_with_session("del", cli.global, kv::del, args),
@@ -203,12 +205,14 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Subcommands::Hotkeys(args) => run_with_session("hotkeys", cli.global, key_stats::hot_keys, args),
         Subcommands::Bigkeys(args) => run_with_session("bigkeys", cli.global, key_stats::big_keys, args),
         Subcommands::Watch(args) => run_with_session("watch", cli.global, watch::run, args),
+
         Subcommands::Mirror(args) => run_with_session("mirror", cli.global, mirror::run, args),
         Subcommands::Backup(command) => run_with_session("backup", cli.global, backup::run, command),
         Subcommands::Export(args) => run_with_session("export", cli.global, export::run, args),
         Subcommands::Import(args) => run_with_session("import", cli.global, quorate_backup_import::run, args),
         Subcommands::Ttl(args) => run_with_session("ttl", cli.global, kv::ttl, args),
         Subcommands::Touch(args) => run_with_session("touch", cli.global, kv::touch, args),
+
         Subcommands::Status(args) => run_with_session("status", cli.global, status::run, args),
         Subcommands::Node(command) => run_with_session("node", cli.global, node::run, command),
         Subcommands::Group(command) => run_with_session("group", cli.global, group::run, command),

@@ -103,6 +103,7 @@ async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
     if let Some(fail_open) = args.fail_open {
         loader.get_or_insert_default()["fail_open"] = fail_open.into();
     }
+
     let fields = [
         ("db", args.db.map(Value::from)),
         ("eviction", args.eviction.map(|policy| json!(policy))),
@@ -119,6 +120,7 @@ async fn set(mut session: ApiSession, args: SetArgs) -> Result<(), Failure> {
         ("key_events", args.key_events.map(|flags| json!(flags))),
     ];
     let patch = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+
     let request = CliRequest::new(Method::PATCH, path(&args.namespace), Subject::Cluster);
     let response = session.client.call(request.json(&Value::Object(patch.collect()))).await?;
     session.output.response(&response, || Ok(describe(&response.read()?)))

@@ -131,6 +131,7 @@ async fn scale_down(
     if leaving.is_empty() {
         return session.output.response(&response, || Ok("no node needs to be removed".to_owned()));
     }
+
     match step {
         None => remove(session, &leaving, true, yes).await,
         Some(ScaleDownStep::Drain) => {
@@ -141,6 +142,7 @@ async fn scale_down(
                 );
                 return Err(Failure::new(Exit::Conflict, "Too few nodes would stay", detail));
             }
+
             drain(&mut session, &leaving, true).await?;
             let votes =
                 |cluster: &ClusterView, id| cluster.groups.iter().any(|group| group.voters.contains(&id));

@@ -168,6 +168,7 @@ async fn follow(
     if let Some(body) = body {
         request = request.json(&body);
     }
+
     let mut operation: Operation = session.client.call(request).await?.read()?;
     let progress = Progress::start(session.output.format, phase, Unit::Slots);
     while operation.state == OperationState::Running {
@@ -180,6 +181,7 @@ async fn follow(
         if !wait.keep_waiting(&(heartbeat(&operation) + &heartbeats)) {
             break;
         }
+
         progress.counter.set_done(operation.slots_moved.unwrap_or(0).into());
         progress.counter.set_total(operation.slots_total.unwrap_or(0).into());
         progress.counter.set_detail(&match operation.transfer {
@@ -187,9 +189,11 @@ async fn follow(
             None if transfers.is_empty() => operation.detail.clone(),
             None => transfers,
         });
+
         sleep(POLL).await;
         operation = poll_operation(session, &operation.id, &about).await?.read()?;
     }
+
     Ok(operation)
 }
 

@@ -58,6 +58,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
             set_replication_factor(&session, factor, args.yes).await?;
         }
     }
+
     let command = match args.command {
         _ if args.dry_run => RebalanceCommand::Status,
         Some(command) => command,
@@ -69,6 +70,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
             RebalanceCommand::Status
         }
     };
+
     let request = match command {
         RebalanceCommand::Status => match args.replication_factor.filter(|_| args.dry_run) {
             Some(factor) => CliRequest::get(&format!("{REBALANCE}?replication_factor={factor}")),
@@ -77,6 +79,7 @@ pub(crate) async fn run(mut session: ApiSession, args: RebalanceArgs) -> Result<
         RebalanceCommand::Pause => pause(true),
         RebalanceCommand::Resume => pause(false),
     };
+
     let response = session.client.call(request).await?;
     session.output.response(&response, || match command {
         RebalanceCommand::Status => {
@@ -139,6 +142,7 @@ async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
 /// Resumes rebalancing, and waits until the plan is empty.
 async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
     session.client.call(pause(false)).await?;
+
     let mut wait = session.change_wait();
     let progress = Progress::start(session.output.format, "rebalancing", Unit::Moves);
     let mut moves = MoveTracker::default();
@@ -152,7 +156,9 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
                 format!("waiting for {} to be up long enough to receive replicas", named("node", &settling))
             }
         };
-        // Only the count depends on this request, and it catches up at the next poll.
+
+        // An error of this request is ignored: only the count of completed moves depends on it, and
+        // that count catches up at the next poll.
         let cluster = session.client.call(status::request()).await;
         if let Ok(cluster) = cluster.and_then(|response| response.read::<ClusterView>()) {
             moves.observe(&next, &cluster.groups);
@@ -162,12 +168,14 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
         progress.counter.set_total(if settling.is_empty() { moves.completed + next.len() as u64 } else { 0 });
         let (transfers, heartbeats) = operation::running_transfers(session).await;
         progress.counter.set_detail(if transfers.is_empty() { &step } else { &transfers });
+
         let status =
             if next.is_empty() { step } else { format!("remaining moves: {}; next is {step}", next.len()) };
         if !wait.keep_waiting(&format!("{status} {heartbeats}")) {
             let failure = Failure::new(Exit::Unknown, "Timed out waiting for the cluster to balance", status);
             return Err(failure.suggest_command("operation list"));
         }
+
         sleep(POLL).await;
     }
 }
@@ -244,10 +252,12 @@ fn render(view: &RebalanceView) -> String {
             named("group", &view.leaderless)
         );
     }
+
     if view.next.is_empty() {
         let is_complete = view.settling.is_empty() && view.leaderless.is_empty();
         return text + if is_complete { "The cluster is balanced.\n" } else { "No moves are planned.\n" };
     }
+
     let mut table = Table::new(&["MOVE", "GROUP", "NODE", "REASON"]);
     for next in &view.next {
         table.row(vec![

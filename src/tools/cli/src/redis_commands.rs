@@ -19,8 +19,8 @@ pub(crate) fn shown_key(key: &[u8]) -> impl Display {
     key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii()
 }
 
-/// Passes each command to `emit`. The entry must be decompressed, and its deadlines in Unix time. Without
-/// `has_field_ttls`, the fields of a hash do not expire.
+/// Passes the commands that replace a key to `emit`. The entry must be decompressed, and its expiry
+/// times must be Unix times. Without `has_field_ttls`, the fields of a hash do not expire.
 pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
     let deadline = entry.deadline.map(|deadline| deadline.to_string());
     // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with

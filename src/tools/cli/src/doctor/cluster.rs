@@ -193,7 +193,8 @@ fn leaders(cluster: &ClusterView) -> Vec<Finding> {
     check.or_passed(format!("{0}/{0} groups have a leader", groups.len()))
 }
 
-/// Reports the health of the groups that have a leader. That a group has none has already been reported.
+/// Reports the health of the groups that have a leader. Groups without a leader have already been
+/// reported.
 fn quorum(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("quorum");
     for group in cluster.groups.iter().filter(|group| group.leader.is_some()) {
@@ -210,17 +211,20 @@ fn quorum(cluster: &ClusterView) -> Vec<Finding> {
             );
         }
     }
+
     let tolerance = cluster.health.failure_tolerance;
     let mut detail = format!("the cluster tolerates {tolerance}");
     let is_complete = check.problems.is_empty() && cluster.groups.iter().all(|group| group.leader.is_some());
     if !is_complete {
-        // The problems of the groups are the cause, so this finding is not another one.
+        // The problems of the groups already explain the reduced tolerance, so it is not counted as
+        // another problem.
         check.problems.push(Finding::passed("tolerance", format!("{detail} now")));
     } else if tolerance.nodes == 0 {
         detail += ": a group has fewer than three voters by design";
     } else if tolerance.nodes == 1 && cluster.nodes.len() >= 5 && cluster.replication_factor < 5 {
         detail += "; to tolerate 2 nodes with less capacity, run: quorate rebalance --replication-factor 5";
     }
+
     check.or_passed(detail)
 }
 
@@ -264,10 +268,12 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     if let Some(own) = cluster.transfers.iter().find(|own| own.group == group.id) {
         return format!("wait for node {} ({})", own.node, own.transfer);
     }
+
     let missing: Vec<NodeId> =
         group.voters.iter().copied().filter(|node| !health.caught_up.contains(node)).collect();
     let is_up = |id: &NodeId| cluster.nodes.iter().any(|node| node.id == *id && node.is_up());
     let hosts = cluster.nodes.iter().filter(|node| node.state == NodeState::Active).count();
+
     if missing.iter().any(is_up) {
         format!(
             "wait if {} has just started; otherwise check its network and its disk",

@@ -56,6 +56,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
         let start = OperationStart::post("/v1/cluster/verify", serde_json::json!({}), Subject::Cluster);
         verified = operation::run_quietly(&mut session, start, "verifying").await;
     }
+
     let mut findings = match &args.data_dir {
         Some(dir) => host_checks::examine(dir),
         None => check_cluster(&session, args.verify)
@@ -69,6 +70,7 @@ pub(crate) async fn run(mut session: ApiSession, args: DoctorArgs) -> Result<(),
             "solve the other problems, and run it again",
         ));
     }
+
     session.output.line(&report(session.output.format, &findings))?;
     let problems = findings.iter().filter(|finding| !finding.ok).count();
     if problems == 0 {

@@ -141,6 +141,7 @@ impl Export {
     /// Encodes the next bytes of the stream. At its end, returns the warnings for the user.
     fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) -> Result<Option<Vec<String>>, Failure> {
         self.reader.push(chunk);
+
         while let Some(frame) = self.reader.next_frame().map_err(broken)? {
             match frame {
                 BackupFrame::Head(head) => {
@@ -169,6 +170,7 @@ impl Export {
                 BackupFrame::Failure(reason) => return Err(broken(parse::<Error>(&reason)?.detail)),
             }
         }
+
         Ok(None)
     }
 }

@@ -1,5 +1,9 @@
-//! Mirrors changes to a Kafka topic. A record's key is the key name. Its value is the entry as JSON, or null
-//! (a tombstone) if the key was removed, so a compacted topic retains the cluster's current state.
+//! Mirrors changes to a Kafka topic. A record's key is the key name. Its value is the entry as
+//! JSON, or null (a tombstone) if the key was deleted, has expired or was evicted.
+//!
+//! A compacted topic therefore retains the latest value of each key, but it may also retain keys
+//! that no longer exist. After a flush, an invalidation or a gap in the change feed, the mirror
+//! writes all existing keys again, and writes no tombstones for the keys that are gone.
 //!
 //! Delivery is at least once: records are written again if the mirror crashes before saving its cursor. The
 //! last record of each key is still correct, because a single task both scans the keys and receives the
@@ -89,12 +93,14 @@ impl KafkaMirror {
         let saved = self.from.namespace(CURSORS);
         let after = saved.get(&self.cursor_key).await.map_err(read_failed)?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
+
         // The cursor of the full copy's next page. `None` once the copy is complete.
         let mut page = after.is_none().then(String::new);
         let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
         let mut changes = self.from.changes(options);
         let mut saved_at = Instant::now();
         changes.ensure_connected().await.map_err(read_failed)?;
+
         loop {
             if self.write_changes(&mut changes, page.is_some()).await? {
                 page = Some(String::new());

@@ -93,11 +93,13 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
     let namespace = args.ns.as_deref().unwrap_or(NAMESPACE_DEFAULT);
     let from = session.client.inner_at(args.from.clone()).namespace(namespace);
     let running = RunningMirrors::default();
+
     if redis::is_url(&args.to) {
         let address = RedisAddress::parse(&args.to, session.client.tls())?;
         let mirror = RedisMirror::new(from, address, &args, running.clone()).await?;
         return monitor(mirror.run(), running, args.metrics).await;
     }
+
     if args.replace {
         return Err(Failure::usage("Invalid --replace", "--replace applies only to a mirror to redis://"));
     }
@@ -105,6 +107,7 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
         let detail = format!("{}: credentials in the URL are not supported", redact_url(&args.to));
         return Err(Failure::usage("Invalid --to", detail).hint("pass the token with --token-file FILE"));
     }
+
     #[cfg(feature = "kafka")]
     if args.to.starts_with(kafka::SCHEME) {
         if args.metrics.is_some() {
@@ -115,14 +118,17 @@ pub(crate) async fn run(session: ApiSession, args: MirrorArgs) -> Result<(), Fai
         }
         return kafka::KafkaMirror::new(from, &args.to, &args.prefix).await?.run().await;
     }
+
     let endpoints: Result<Vec<String>, _> = args.to.split(',').map(parse_endpoint).collect();
     let endpoints =
         endpoints.map_err(|error| Failure::usage("Invalid --to", error.to_string()).hint(KAFKA))?;
     let to = session.client.inner_at(endpoints).namespace(namespace);
     let mirror = Mirror::new(from.clone(), to.clone(), &args.prefix).await.map_err(read_failed)?;
+
     tokio::spawn(group_time::watch("source", from));
     tokio::spawn(group_time::watch("destination", to));
     running.lock().push(mirror.stats().clone());
+
     let mirroring = async {
         notice("Mirroring changes. Ctrl-C stops; the next run resumes from here.");
         mirror.run().await.map_err(read_failed)

@@ -30,6 +30,7 @@ pub(crate) fn body() -> String {
         ("Ignored with a warning", "Warning", 0, String::new()),
         ("Unnecessary", "Reason, which the node logs", 0, String::new()),
     ];
+
     for row in DIRECTIVES {
         let (section, text) = match row.outcome {
             Outcome::Mapped(Mapping::Value(setting, _)) => (0, format!("`{setting}`")),
@@ -43,11 +44,13 @@ pub(crate) fn body() -> String {
             }
             Outcome::Unnecessary(reason) => (3, reason.to_owned()),
         };
+
         let names: Vec<String> = row.names().map(|name| format!("`{name}`")).collect();
         let (_, _, count, rows) = &mut sections[section];
         *count += names.len();
         *rows += &format!("| {} | {text} |\n", names.join(", "));
     }
+
     let mut page = INTRODUCTION.to_owned();
     for (title, column, count, rows) in sections {
         page +=

@@ -84,10 +84,13 @@ impl<'a> Translator<'a> {
                     return Err(wrong_count(directive));
                 }
             }
-            // A flag without its value takes the next flag for it, which may be --requirepass.
+
+            // A flag whose value is missing takes the next flag as its value. That flag may be
+            // `--requirepass`, which must not be ignored.
             _ if directive.arguments.first().is_some_and(|value| value.starts_with("--")) => {
                 bail!("its value is missing, or looks like a flag");
             }
+
             Outcome::Unnecessary(reason) => self.skip(directive, reason),
             Outcome::Ignored { unless, .. } | Outcome::Refused { unless, .. }
                 if self.is_harmless(directive, unless) =>
@@ -176,6 +179,7 @@ impl<'a> Translator<'a> {
                 return Err(self.problem("tls-port", reason));
             }
         };
+
         let mut addresses = Vec::new();
         for (ip, is_optional) in self.bind_addresses()?.into_iter().filter(|_| port != 0) {
             let mark = if is_optional && !addresses.is_empty() { "-" } else { "" };
@@ -187,9 +191,11 @@ impl<'a> Translator<'a> {
                 self.problem("port", "no client could connect; set a port and a bind address, or unixsocket")
             );
         }
+
         let directive = self.last(directive).or(self.last("bind"));
         if address.is_none() {
-            // Only the mode of the socket admits clients.
+            // Only the file mode of the Unix socket controls access, so the HTTP port stays closed
+            // too.
             self.set("http", Some("none".to_owned()), directive);
         }
         self.set("resp", Some(address.unwrap_or_else(|| "none".to_owned())), directive);

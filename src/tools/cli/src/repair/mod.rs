@@ -74,12 +74,15 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     if args.replace_original {
         return crate::block_on(replace_original(args, output));
     }
+
     let Some(lost) = examine(&args.data_dir).map_err(failed)? else {
         return crate::block_on(report_intact_log(args, output));
     };
+
     let aside = set_aside_path(&args.data_dir).map_err(failed)?;
     let plan = format!("{}\n{} is moved to {}.", verdict(&lost), args.data_dir.display(), aside.display());
     confirm_unless(args.yes, &plan)?;
+
     let aside = set_aside(&args.data_dir).map_err(failed)?;
     let aside = aside.display().to_string();
     let text = next_steps(&lost, args, &aside);

@@ -69,6 +69,7 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
     if !plan.intact_groups.is_empty() {
         lines.push(format!("The survivors have a quorum in {}.", named("group", &plan.intact_groups)));
     }
+
     for (group, GroupPlan { source, last_index, written_ms, rolled_back_slots, deleted, .. }) in
         &plan.recovered_groups
     {
@@ -81,6 +82,7 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
             ),
             None => format!("Group {group} restarts empty, because no survivor can read a replica. All its keys are lost."),
         });
+
         if !rolled_back_slots.is_empty() {
             lines.push(format!(
                 "  Slots that may lose their latest writes: {}",
@@ -91,12 +93,14 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
             lines.push(format!("  The replica of node {node} does not load, and is deleted: {reason}"));
         }
     }
+
     if !plan.unowned_slots.is_empty() {
         lines.push(format!(
             "No surviving replica owns these slots, so all their keys may be lost: {}",
             render_slots(&plan.unowned_slots)
         ));
     }
+
     lines.push(format!("Transactions and slot migrations in doubt: {}", plan.in_doubt.len()));
     lines.extend(plan.in_doubt.iter().map(render_txn));
     lines.push(

@@ -38,7 +38,8 @@ impl<W: AsFd> Write for &LogWriter<W> {
             }
         }
 
-        // Only the first line that is dropped waits for the reader.
+        // Once a line has been dropped, later lines are dropped without waiting for the reader,
+        // until the report above has been written.
         if *dropped > 0 || !bounded_write::write(&self.to, line, NODE_OUTPUT_WAIT)? {
             *dropped += 1;
         }

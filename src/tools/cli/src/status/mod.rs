@@ -75,6 +75,7 @@ fn render(cluster: &ClusterView) -> String {
     );
     head += &format!("HEALTH   {}\n", verdict(health));
     head += &format!("FAILURES tolerates {}\n", health.failure_tolerance);
+
     if cluster.rebalancing_paused {
         head += "PAUSED   rebalancing is paused, so dead nodes are not replaced (quorate rebalance resume)\n";
     }
@@ -88,6 +89,7 @@ fn render(cluster: &ClusterView) -> String {
     for ReplicaTransfer { group, node, transfer } in &cluster.transfers {
         head += &format!("REPAIR   group {group} on node {node}: {transfer}\n");
     }
+
     let backups = cluster
         .backups
         .as_ref()

@@ -137,8 +137,8 @@ impl MirrorDestination for RedisDatabase {
 
 /// Returns how far the wall clock is ahead of a group whose time was `time_ms` at some instant in `read_ms`.
 ///
-/// This is the smallest offset that fits. So clocks that agree leave a deadline exact, however long the read
-/// took.
+/// The result is the smallest offset that is consistent with that range. If the clocks agree, it is
+/// 0 and expiry times stay exact, however long the read took.
 fn clock_offset_ms(time_ms: u64, read_ms: &RangeInclusive<u64>) -> i64 {
     let wall_ms = time_ms.max(*read_ms.start()).min(*read_ms.end());
     wall_ms.cast_signed() - time_ms.cast_signed()

@@ -160,13 +160,16 @@ impl RedisMirror {
         let mut pending: Option<Barrier> = None;
         let mut has_caught_up = false;
         let mut left_out = BTreeSet::new();
+
         loop {
             let is_stopping = self.is_stopping.load(Relaxed);
             if let Some(applied_ns) = unless_temporary(self.survey(&mut mirrors, &mut left_out).await)? {
-                // A barrier stays until it is passed. A slow mirror would never pass one that keeps moving.
+                // A barrier is not replaced until the mirrors have passed it, because a slow mirror
+                // would never pass a barrier that keeps moving.
                 pending = pending.filter(|barrier| barrier.is_last == is_stopping);
                 pending.get_or_insert(Barrier { applied_ns, is_last: is_stopping });
             }
+
             let next_survey = Instant::now() + MIRROR_SURVEY_INTERVAL;
             while Instant::now() < next_survey && self.is_stopping.load(Relaxed) == is_stopping {
                 if let Some(barrier) = pending
@@ -184,6 +187,7 @@ impl RedisMirror {
                     }
                     pending = None;
                 }
+
                 mirrors.check_tasks()?;
                 sleep(MIRROR_BARRIER_POLL_INTERVAL).await;
             }

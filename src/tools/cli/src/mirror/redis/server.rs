@@ -305,7 +305,7 @@ async fn open(address: &RedisAddress) -> Result<OpenConnection, RedisError> {
     let client_id = if let Some(RedisReply::Number(id)) = replies.pop() { Some(id) } else { None };
     let info =
         ServerInfo::parse(require_success(replies)?.first().and_then(RedisReply::text).unwrap_or_default());
-    // The list of databases is incomplete until then.
+    // The server's list of databases is incomplete until it has loaded its data.
     if info.field("loading") == Some("1") {
         return Err(RedisError::Unavailable(format!("{address} is loading its data")));
     }
