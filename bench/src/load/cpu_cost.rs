@@ -46,7 +46,7 @@ impl Cost {
                 fs::read_to_string(format!("/proc/{pid}/stat")).with_context(|| format!("process {pid}"))?;
             cost.cpu_us += ticks(&stat) * 1e6 / rustix::param::clock_ticks_per_second() as f64;
             for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
-                // A thread may end meanwhile.
+                // A thread may exit while its statistics are being read.
                 cost.switches +=
                     switches(&fs::read_to_string(thread?.path().join("status")).unwrap_or_default());
             }

@@ -77,7 +77,7 @@ impl Mix {
                 return kind;
             }
         }
-        // Sums of shares may end a rounding error below 100.
+        // Rounding errors can leave the sum of the shares just below 100, so fall back to the last kind.
         self.kinds().last().map_or(Kind::Set, |(kind, _)| kind)
     }
 

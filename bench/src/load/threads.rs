@@ -143,10 +143,12 @@ impl<D: Driver> LoadThread<D> {
         };
         let connecting = stream::iter(self.connections.clone()).map(connect).buffer_unordered(CONNECTING_MAX);
         let connections: Vec<_> = connecting.try_collect().await.context("open the connections")?;
+
         ready.send(())?;
         drop(ready);
-        // Another thread could not connect.
+        // The start signal never comes if another thread could not connect.
         let Ok(Start { window, recorder }) = started.await else { return Ok(0) };
+
         let arrivals = Arc::new(Arrivals::new(window, self.rate)?);
         let mut workers = JoinSet::new();
         for (index, connection) in connections {
@@ -161,6 +163,7 @@ impl<D: Driver> LoadThread<D> {
             };
             workers.spawn(worker.run());
         }
+
         while let Some(ended) = workers.join_next().await {
             ended.context("a connection's task ended early")??;
         }

@@ -39,7 +39,7 @@ impl Timer {
         loop {
             self.fired.readable().await?;
             match self.fired.try_read(&mut [0; 8]) {
-                // Stale readiness from a cancelled wait, which rearming the timer has cleared.
+                // The readiness was left over from a cancelled wait, and rearming the timer has cleared it.
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 read => return read.map(drop),
             }

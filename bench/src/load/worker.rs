@@ -62,7 +62,7 @@ impl Batch {
     }
 
     /// Queues the writes of the read-modify-writes, which are the only operations still unsettled after the
-    /// first round.
+    /// first exchange.
     fn queue_rmw_writes(&mut self) {
         self.requests.clear();
         self.operation_indexes.clear();
@@ -112,7 +112,7 @@ impl<D: Driver> Worker<D> {
         if batch.requests.is_empty() { Ok(()) } else { self.exchange(batch, false).await }
     }
 
-    /// Sends the batch's requests and records the replies. In the `first` round, the reads of
+    /// Sends the batch's requests and records the replies. In the `first` exchange, the reads of
     /// read-modify-writes are not recorded yet.
     async fn exchange(&mut self, batch: &mut Batch, first: bool) -> anyhow::Result<()> {
         let Some(connection) = &mut self.connection else { bail!("no connection") };

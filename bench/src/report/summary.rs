@@ -157,6 +157,7 @@ impl Load {
 impl Run {
     fn new(measured: &Measured) -> anyhow::Result<Self> {
         let Measured { rate, elapsed, recorder, unsent, cost, series } = measured;
+
         let recorded =
             Kind::ALL.into_iter().zip(&recorder.kinds).filter(|(_, counted)| !counted.latencies.is_empty());
         let row = |name: &str, counted: &Counted| Row {
@@ -166,6 +167,7 @@ impl Run {
             latencies: Latencies::of(&counted.latencies),
         };
         let mut operations: Vec<Row> = recorded.map(|(kind, counted)| row(kind.name(), counted)).collect();
+
         let mut all = Counted { latencies: histogram()?, within: 0 };
         for counted in &recorder.kinds {
             all.latencies.add(&counted.latencies)?;
@@ -174,6 +176,7 @@ impl Run {
         if operations.len() > 1 {
             operations.push(row("all", &all));
         }
+
         Ok(Self {
             rate: *rate,
             operations,

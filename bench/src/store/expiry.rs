@@ -1,8 +1,8 @@
 //! The `store expiry` benchmark: many keys expire within one second while writes continue.
 //!
-//! One replica is driven like a leader, with ticks when a deadline is due. Its entries are then replayed on a
-//! second map, and on a third that is restored from a snapshot halfway through. All three must end in the
-//! same state.
+//! One replica is driven like a leader, with ticks when an expiry time is due. Its entries are then replayed
+//! on a second map, and on a third that is restored from a snapshot halfway through. All three must end in
+//! the same state.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -56,17 +56,18 @@ struct Run {
     phases: Vec<(&'static str, Samples)>,
     /// Most keys due and not removed.
     pending_max: u64,
-    /// From the last deadline to when all were removed.
+    /// From the last expiry time to when all were removed.
     drained: Duration,
     proposed: Vec<CommandBatch>,
     digest: u64,
     bytes_per_key: f64,
 }
 
-/// Fills, drives, compares.
+/// Runs the expiry burst on one replica, and checks that replaying its entries gives the same state.
 pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
     ensure!(arguments.expire < arguments.keys, "--expire must be less than --keys");
     let run = arguments.drive()?;
+
     let columns = ["phase", "seconds", "entries", "apply_p99_us", "apply_p99.9_us", "apply_max_us", "writes"];
     let title = format!(
         "{} of {} keys expire within a second, {} writes/s",
@@ -80,6 +81,7 @@ pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
         cells.extend(quantiles(&samples.writes));
         writes.row(cells);
     }
+
     let columns = ["pending_max", "pending_max_mib", "drained_after_s", "same_digest", "same_from_snapshot"];
     let mut ends = Table::new("keys due and not removed, and whether replicas agree", columns);
     let pending = json!(mib((run.pending_max as f64 * run.bytes_per_key) as u64));
@@ -91,6 +93,7 @@ pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
         json!(replayed),
         json!(restored),
     ]);
+
     Ok(vec![writes, ends])
 }
 
@@ -125,7 +128,8 @@ impl ExpiryArguments {
         })
     }
 
-    /// Runs four phases: before the first deadline, the expiry burst, draining the expired keys, and after.
+    /// Runs four phases: before the first expiry time, the expiry burst, draining the expired keys, and
+    /// after.
     async fn drive_phases(&self, replica: &mut Replica) -> anyhow::Result<Run> {
         let zero = Instant::now();
         let mut driver = Driver::new(zero, self.rate, |k| self.write(k));
@@ -133,13 +137,16 @@ impl ExpiryArguments {
         let mut phases = Vec::new();
         let mut pending_max = 0;
         let mut drained = Duration::ZERO;
+
         for phase in ["before", "burst", "drain", "after"] {
             let mut samples = Samples::new()?;
             loop {
                 proposed.extend(driver.step(replica, &mut samples).await?);
+
                 let now_ms = driver.now_ms();
                 let first = replica.map().read().next_deadline();
                 pending_max = pending_max.max(pending(now_ms, first, self.expire));
+
                 let empty = first.is_none_or(|first| first >= LATER_MS);
                 let over = match phase {
                     "before" => now_ms >= FIRST_DUE_MS,
@@ -152,11 +159,13 @@ impl ExpiryArguments {
                 }
                 ensure!(samples.elapsed() < DRAIN_MAX, "due keys are left after {DRAIN_MAX:?}");
             }
+
             if phase == "drain" {
                 drained = samples.elapsed();
             }
             phases.push((phase, samples));
         }
+
         Ok(Run { phases, pending_max, drained, proposed, digest: 0, bytes_per_key: 0.0 })
     }
 
@@ -179,8 +188,8 @@ fn deadline(n: u64, expire: u64) -> u64 {
     if n < expire { FIRST_DUE_MS + n * BURST_MS / expire } else { LATER_MS + mix(n) % LATER_MS }
 }
 
-/// Returns the number of keys expired at `now_ms` but not yet removed, given the earliest remaining deadline
-/// `first`. Keys are removed in deadline order, so this is exact to one millisecond.
+/// Returns the number of keys expired at `now_ms` but not yet removed, given the earliest remaining expiry
+/// time `first`. Keys are removed in order of expiry, so this is exact to one millisecond.
 fn pending(now_ms: u64, first: Option<u64>, expire: u64) -> u64 {
     let due_by = |ms: u64| ms.saturating_sub(FIRST_DUE_MS).min(BURST_MS) * expire / BURST_MS;
     first.map_or(0, |first| due_by(now_ms + 1).saturating_sub(due_by(first)))

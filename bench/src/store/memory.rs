@@ -146,7 +146,7 @@ fn child_arguments(keys: u64, value_bytes: usize, deadlines: Deadlines) -> Vec<S
     args.map(str::to_owned).to_vec()
 }
 
-/// Adds one row for after the fill and one for after the churn. A deadline's cost is the difference from
+/// Adds one row for after the fill and one for after the churn. An expiry time's cost is the difference from
 /// `bare`, which has none.
 fn rows(table: &mut Table, keys: u64, deadlines: Deadlines, one: &Measurement, bare: &Measurement) {
     for (when, usage, bare) in [("filled", one.filled, bare.filled), ("churned", one.churned, bare.churned)] {

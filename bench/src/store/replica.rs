@@ -92,7 +92,7 @@ impl Replica {
             (self.next..).zip(packed).map(|(index, packed)| entry(index, packed)).collect();
         self.log.blocking_append(entries).await?;
         self.next += count;
-        // Like openraft; the commit index is persisted with the next append.
+        // Save the commit index, as openraft does. It is persisted with the next append.
         Ok(self.log.save_committed(Some(log_id(self.next - 1))).await?)
     }
 

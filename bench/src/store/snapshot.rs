@@ -57,16 +57,19 @@ pub(crate) fn run(arguments: &SnapshotArguments) -> anyhow::Result<Vec<Table>> {
     let mut replica = Replica::new(0, &log, &store);
     let snapshot_dir = dir.path().join("snapshots");
     let (mut writes, mut costs) = tables(arguments);
+
     runtime.block_on(async {
         for entry in packed(shuffled(arguments.keys, 0).map(|n| arguments.set(n)), FILL_BATCH, 0) {
             replica.apply(entry).await?;
         }
+
         for (nth, &rate) in (1..).zip(&arguments.rate) {
             let zero = Instant::now();
             let mut driver = Driver::new(zero, rate, |k| arguments.set(mix(k ^ mix(nth)) % arguments.keys));
             let disk_before = disk_bytes(&snapshot_dir)?;
             let before = driver.run(&mut replica, arguments.before).await?;
             let (cost, during) = snapshot_under_load(&mut driver, &mut replica).await?;
+
             add_writes(&mut writes, rate, "before", &before);
             add_writes(&mut writes, rate, "during", &during);
             costs.row(arguments.cost(rate, &cost, &during, disk_before, &snapshot_dir)?);
@@ -74,6 +77,7 @@ pub(crate) fn run(arguments: &SnapshotArguments) -> anyhow::Result<Vec<Table>> {
         }
         anyhow::Ok(())
     })?;
+
     Ok(vec![writes, costs])
 }
 

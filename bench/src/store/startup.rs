@@ -113,6 +113,7 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
         "log_mib",
         "snapshots_mib",
     ];
+
     let StartArguments { bytes, tail, groups, .. } = arguments;
     let log = match tail {
         Tail::Bytes(tail) => format!("{:.0} MiB of log", mib(*tail)),
@@ -120,6 +121,7 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
     };
     let title = format!("start with {:.0} MiB in {groups} groups and {log}", mib(*bytes));
     let mut table = Table::new(title, columns);
+
     for &value_bytes in &arguments.value_bytes {
         let dir = scratch(arguments.dir.as_ref())?;
         arguments.build(dir.path(), value_bytes)?;
@@ -129,6 +131,7 @@ pub(crate) fn run(arguments: &StartArguments) -> anyhow::Result<Vec<Table>> {
             table.row(row(value_bytes, "cold", &arguments.start(dir.path())?, disk));
         }
     }
+
     Ok(vec![table])
 }
 

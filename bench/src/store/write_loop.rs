@@ -1,5 +1,5 @@
 //! Drives one replica like a leader: all due writes are batched into one entry, which is appended, synced and
-//! applied before the next. Ticks advance group time while any key has a deadline.
+//! applied before the next. Ticks advance group time while any key has an expiry time.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use super::latency::{histogram, record};
 use super::replica::Replica;
 use crate::schedule::Schedule;
 
-/// The longest that a leader leaves group time unchanged while any key has a deadline.
+/// The longest that a leader leaves group time unchanged while any key has an expiry time.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The driver's longest sleep, so that it notices promptly when a phase ends.
 const SLEEP_MAX: Duration = Duration::from_millis(1);

@@ -59,7 +59,7 @@ impl Driver for EtcdDriver {
         let mut builder = Builder::new();
         builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
         let (sender, connection) = builder.handshake(stream).await.context("HTTP/2 handshake")?;
-        // Its errors reach the sender.
+        // The task's result is dropped, because connection errors are also reported through the sender.
         tokio::spawn(connection);
         let uri = |method| Uri::try_from(format!("http://{}/etcdserverpb.KV/{method}", endpoint.authority()));
         let uris = Arc::new(Uris { put: uri("Put")?, range: uri("Range")? });

@@ -317,6 +317,7 @@ pub(super) fn expand(line: &str, size: u32, index: u32, reply: &Value) -> Vec<By
     let text = |number: u32| Bytes::from(number.to_string());
     // The positions form a grid with about 1 km between them.
     let degrees = |steps: u32| Bytes::from((f64::from(steps) / 100.0).to_string());
+
     let mut arguments = Vec::new();
     for token in line.split(' ') {
         match (token, reply) {

@@ -34,7 +34,7 @@ impl Executor {
         Self { map: TtlMap::owning_all(), context }
     }
 
-    /// Returns a copy-on-write copy. No key may have a deadline, because the copy has no expiry index.
+    /// Returns a copy-on-write copy. No key may have an expiry time, because the copy has no expiry index.
     pub(super) fn fork(&self) -> Self {
         Self { map: self.map.frozen_view(), context: self.context }
     }
@@ -60,6 +60,7 @@ impl Executor {
             Ok(plan) => plan,
             Err(error) => return error,
         };
+
         match plan {
             Plan::Immediate(reply) => reply,
             Plan::Read { reads, builder } => builder.build(

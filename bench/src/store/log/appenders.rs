@@ -71,6 +71,7 @@ pub(super) async fn run(
     let shared = Arc::new(Shared::new(arguments, log, start));
     let appenders: Vec<JoinHandle<_>> =
         (0..arguments.appenders).map(|nth| tokio::spawn(shared.clone().appender(nth))).collect();
+
     let mut released = Schedule::new(start, arguments.rate.unwrap_or(1));
     while start.elapsed() < arguments.duration {
         std::thread::sleep(RELEASE_INTERVAL);
@@ -78,9 +79,10 @@ pub(super) async fn run(
         sample()?;
     }
     shared.release(&mut released);
+
     shared.over.store(true, Ordering::Relaxed);
     if let Some((_, due)) = &shared.due {
-        // What came due counts, however late it is.
+        // Wait for every append that was scheduled before the end, so that late ones are measured too.
         while shared.taken.load(Ordering::Relaxed) < released.taken()
             && !appenders.iter().any(JoinHandle::is_finished)
         {
@@ -88,6 +90,7 @@ pub(super) async fn run(
         }
         due.close();
     }
+
     let mut all = histogram()?;
     for appender in appenders {
         all.add(&appender.await??)?;

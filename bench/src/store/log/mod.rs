@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &LogArguments) -> anyhow::Result<Vec<Table>> {
             fill_lagging(&log, arguments.groups, lagging).await?;
         }
         let before = log.stats();
-        // The lagging group's are not counted.
+        // Discard the syncs of the lagging group, so that they are not counted.
         disk.take_syncs()?;
         let mut space = DiskUsage::new(&log, dir.path(), disk_usage_title(&options, arguments.lagging));
         let (latencies, elapsed) = appenders::run(arguments, &log, || space.sample()).await?;
