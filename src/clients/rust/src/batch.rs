@@ -98,7 +98,8 @@ impl Client {
 
             let transient = merged.iter().filter_map(Progress::transient_problem);
             let Some(problem) = transient.max_by_key(|problem| problem.retry_after_ms) else { break };
-            // The outcome of one operation says nothing about the others.
+            // The problem concerns one operation, so its outcome must not be taken for that of the whole
+            // batch.
             call.retry_refused(ProblemDetails { outcome: None, ..problem.clone() });
         }
 

@@ -95,7 +95,8 @@ impl Acquisition<'_> {
             }
         };
 
-        // The TTL counts from the start of the call, so a slow acquisition has used up a part of it.
+        // The TTL counts from the start of the call, so a slow acquisition has used up a part of it. In that
+        // case, renew the lock before returning it.
         if started.elapsed() > ttl / RENEWALS_PER_TTL {
             started = Instant::now();
             match self.client.renew_lock(&lock, ttl).await {

@@ -161,7 +161,8 @@ impl<D: MirrorDestination> Mirror<D> {
     /// If either side rejects a request with a permanent error, unless that concerns only [some
     /// keys](MirrorStats::failed_keys).
     pub async fn run(&self) -> Result<(), D::Error> {
-        // The cursor that an earlier run left there may be past keys whose transfer it did not finish.
+        // Clear the backlog: an earlier run may have left a cursor there that is past keys whose transfer it
+        // did not finish.
         *self.backlog.lock() = Backlog::default();
         self.stats.failed.lock().clear();
         tokio::try_join!(self.copy_and_follow(), self.drain_backlog()).map(drop)
@@ -200,8 +201,8 @@ impl<D: MirrorDestination> Mirror<D> {
         while self.mirror_next_batch(changes).await? {
             let mut backlog = self.backlog.lock();
             backlog.cursor = changes.cursor().map(str::to_owned);
-            // The copy leaves a key that was created meanwhile to its event, so earlier progress proves
-            // nothing.
+            // The copy may miss a key that was created while it ran, and only the key's event delivers it. So
+            // progress from before the end of the copy does not show that the mirror has caught up.
             backlog.caught_up_ns = changes.caught_up_ns().filter(|caught_up_ns| *caught_up_ns >= copied_ns);
             self.backlog_changed.notify_one();
         }
@@ -243,8 +244,8 @@ impl<D: MirrorDestination> Mirror<D> {
 
     /// Copies all keys of the source, then removes those that exist only at the destination.
     async fn copy(&self) -> Result<(), D::Error> {
-        // A transfer in flight may have read its key before a flush, and write it after the destination was
-        // listed.
+        // Transfer the claimed keys again. A transfer in flight may have read its key before a flush, and
+        // write it after the copy has listed the destination's keys.
         self.defer(self.claims.keys());
         self.each_page(false).await?;
         self.each_page(true).await
@@ -312,7 +313,8 @@ impl<D: MirrorDestination> Mirror<D> {
             let request = self.states_request(&requested, &format!("gone={only_removed}"));
             let requested_ms = clock::wall_ms();
             let response = retry_temporary(|| self.from.call(&request)).await?;
-            // The remaining keys did not fit into the response.
+
+            // The response covers the first `count` keys. The remaining ones did not fit into it.
             let count = header_numbers(&response, KEYS).first().copied().unwrap_or(0);
             let large = header_numbers(&response, LARGE);
             let mut states = KeyStates {
@@ -320,6 +322,7 @@ impl<D: MirrorDestination> Mirror<D> {
                 keys: Vec::new(),
                 read_ms: requested_ms..=clock::wall_ms(),
             };
+
             let mut deferred = KeyBatch::new();
             for (index, (key, deleted)) in requested.iter().take(count).enumerate() {
                 if large.contains(&index) {
@@ -328,12 +331,15 @@ impl<D: MirrorDestination> Mirror<D> {
                     states.keys.push(key.clone());
                 }
             }
+
             self.stats.count(retry_temporary(|| self.to.merge(&states)).await?);
             for key in requested.keys().take(count) {
                 keys.remove(key);
             }
             self.defer(deferred);
-            // The source would read many more values than fit, for nothing.
+
+            // Limit the next request to about twice as many keys as fit. Otherwise the source would read many
+            // values that it cannot send.
             count_max = 2 * count + 1;
         }
         Ok(())

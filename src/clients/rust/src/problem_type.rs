@@ -76,7 +76,7 @@ pub enum ProblemType {
     Timeout,
     /// A memory limit or quota was reached, and nothing can be evicted.
     QuotaExceeded,
-    /// The data has outgrown the volume.
+    /// The data has outgrown the disk.
     DiskFull,
     /// The response has no type that this client knows, for example because a proxy has sent it.
     Other,

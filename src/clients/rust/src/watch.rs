@@ -67,7 +67,7 @@ pub enum ChangeEvent {
     /// Earlier changes may have been missed, so cached keys must be read again. A [`ChangeStream`] begins
     /// with this event, unless it resumes from a cursor.
     Reset,
-    /// A key has a new value or deadline.
+    /// A key has a new value or expiry time.
     Put {
         /// The key.
         key: Bytes,
@@ -209,6 +209,7 @@ impl ChangeStream {
             self.connect().await?;
             return Ok(ChangeEvent::Reset);
         }
+
         let event = self.receive().await?;
         Ok(match event.name.as_str() {
             "put" => {
@@ -283,6 +284,7 @@ impl ChangeStream {
     async fn fetch_value(&mut self, event: &mut RawEvent) -> Result<(), ClientError> {
         let ReceivedChange { version, time_ms, .. } = event.parse()?;
         let key = event.key()?;
+
         if self.ahead.get(&key).is_none_or(|ahead| *ahead <= version) {
             self.ahead.remove(&key);
             let response = match read_large_entry(&self.client, &key).await {
@@ -293,6 +295,7 @@ impl ChangeStream {
                 }
                 Err(_) => return Ok(()),
             };
+
             if let Some(response) = response {
                 let current = response.parse::<ReceivedChange>()?.version;
                 if current == version {
@@ -301,12 +304,14 @@ impl ChangeStream {
                     event.data = format!("{fields},\"time_ms\":{time_ms}}}");
                     return Ok(());
                 }
+
                 if self.ahead.len() >= KEYS_AHEAD_MAX {
                     self.ahead.clear();
                 }
                 self.ahead.insert(key, current);
             }
         }
+
         // The key has changed again, and that event follows.
         event.data = event.data.replace(LARGE_FIELD, "");
         Ok(())
@@ -508,7 +513,8 @@ impl EventConnection {
 impl RawEvent {
     /// Returns whether this is a `put` whose value was left out because of its size.
     pub fn lacks_large_value(&self) -> bool {
-        // The search spares most events a second parse. A JSON value may contain the same text.
+        // The text search avoids a second parse for most events. It is not sufficient, because a JSON value
+        // may contain the same text.
         self.data.contains(LARGE_FIELD) && self.parse::<ReceivedChange>().is_ok_and(|change| change.large)
     }
 

@@ -45,6 +45,7 @@ impl Driver {
                 json!(value.to_string())
             }
             "kv_touch" => json!(client.touch(bytes(&request.key)?, request.ttl().unwrap_or_default()).await?),
+
             "kv_batch" => {
                 results(&request.operations, client.batch(operations(&request.operations)?).await?)?
             }
@@ -56,6 +57,7 @@ impl Driver {
                 };
                 Value::Array(scan.map_ok(|(key, found)| entry(&key, &found)).try_collect().await?)
             }
+
             "watch" => {
                 let options = WatchOptions { prefix: prefix(request)?, ..WatchOptions::default() };
                 let watch = client.watch(options).await?;
@@ -68,6 +70,7 @@ impl Driver {
                 next_events(&mut *watch.lock().await, request.count).await?
             }
             "watch_close" => json!(self.watches.lock().remove(&request.handle).is_some()),
+
             "invalidate_prefix" => client.invalidate_prefix(&prefix(request)?).await.map(|()| json!(true))?,
             "voters" => {
                 let members = client.voters(request.group).await?;
@@ -75,12 +78,14 @@ impl Driver {
             }
             "add_voter" => client.add_voter(request.group, request.node).await.map(|()| json!(true))?,
             "remove_voter" => client.remove_voter(request.group, request.node).await.map(|()| json!(true))?,
+
             "debug_strings" => {
                 json!(format!("{0:?} {0:#?} {client:?} {client:#?} {1:?}", self.options, self.cache))
             }
             "resources" => json!({ "tasks": Handle::current().metrics().num_alive_tasks() }),
             other => return Err(Failure::new("other", format!("unknown op {other:?}"))),
         };
+
         Ok(result)
     }
 

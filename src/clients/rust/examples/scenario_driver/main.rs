@@ -248,6 +248,7 @@ impl Driver {
             async || Ok::<_, ClientError>(self.load(request.id, vec![key.to_owned()]).await?.remove(key));
         let guard = self.locks.lock().get(&request.handle).cloned().unwrap_or_default();
         let no_lock = || Failure::new("other", format!("no lock has the handle {}", request.handle));
+
         match request.op.as_str() {
             "get" => {
                 let value = self.cache_for(request).get_or_load(key, load_one).await?;
@@ -273,6 +274,7 @@ impl Driver {
                     self.client.delete(key).await?;
                 }
             }
+
             "lock" => {
                 let wait = Duration::from_millis(request.wait_ms.unwrap_or(10_000));
                 let guard =
@@ -289,6 +291,7 @@ impl Driver {
             "unlock" => guard.write().await.take().ok_or_else(no_lock)?.release().await?,
             other => return Err(Failure::new("other", format!("unknown op {other:?}"))),
         }
+
         Ok(json!(true))
     }
 

@@ -228,9 +228,9 @@ impl<S> Cache<S> {
         Ok(self.get_or_load_many([key], load_one).await?.into_values().next())
     }
 
-    /// Like [`Self::get_or_load`] for several keys. `load` gets the missing keys, and both it and the result
-    /// leave out those that the origin does not have. It is called once for every 500 keys, and again for
-    /// those whose load another caller has given up.
+    /// Like [`Self::get_or_load`] for several keys. `load` receives the missing keys. Both it and the result
+    /// leave out the keys that the origin does not have. It is called once for every 500 keys, and again for
+    /// keys whose load another caller has abandoned.
     ///
     /// # Errors
     /// See [`LoadError`].
@@ -250,7 +250,10 @@ impl<S> Cache<S> {
         let mut awaited = None;
         let mut until = None;
         let mut discarded = BTreeSet::new();
+
         loop {
+            // Look up the next batch of keys. The key that the last iteration waited for is part of that
+            // batch.
             let read = |key: String| async move {
                 let lookup = self.look_up(&key, Duration::ZERO).await;
                 (key, lookup)
@@ -260,6 +263,9 @@ impl<S> Cache<S> {
                 .collect();
             let reads = stream::iter(keys).map(read);
             let lookups: Vec<_> = reads.buffer_unordered(BATCH_REQUESTS_MAX).collect().await;
+
+            // Sort the results into hits, keys that this caller must load, and keys that another caller is
+            // loading.
             let mut loads = Vec::new();
             for (key, lookup) in lookups.into_iter().chain(awaited.take()) {
                 match lookup {
@@ -269,11 +275,13 @@ impl<S> Cache<S> {
                         if let Some(value) = self.deserialize_cached(&key, &bytes) {
                             found.insert(key, value);
                         } else if let Some(version) = version.filter(|_| discarded.insert(key.clone())) {
-                            // After a failure, the next read finds the same value.
+                            // Delete the value that cannot be deserialized. If the deletion fails, the next
+                            // lookup finds the same value and takes the branch below.
                             drop(self.client.delete_if_version(&key, version).await);
                             unread.insert(key);
                         } else {
-                            // Another program may keep writing such values.
+                            // Load the value without caching it: another application may keep writing values
+                            // that cannot be deserialized.
                             loads.push(Load { key, lease: None, cached: None });
                         }
                     }
@@ -290,7 +298,9 @@ impl<S> Cache<S> {
                     Err(error) => return Err(LoadError::Unavailable(error)),
                 }
             }
-            // A caller has no lease while it waits, so batches that overlap cannot wait for each other.
+
+            // Finish this caller's loads before waiting for others. It then has no lease while it waits, so
+            // overlapping batches cannot deadlock.
             if !loads.is_empty() {
                 let loaded = load(loads.iter().map(|load| load.key.clone()).collect()).await;
                 let loaded =
@@ -299,9 +309,13 @@ impl<S> Cache<S> {
                     found.insert(key, self.serializer.deserialize(&bytes).map_err(LoadError::Serializer)?);
                 }
             }
+
             if !unread.is_empty() {
                 continue;
             }
+
+            // Only keys that other callers are loading remain. Wait for the first, and then look up the
+            // others again.
             let Some(key) = busy.pop_first() else { break };
             unread.append(&mut busy);
             let until = *until.get_or_insert_with(|| after(self.options.wait));
@@ -413,10 +427,12 @@ impl<S> Cache<S> {
                     }
                 },
             };
+
             if !matches!(lookup, Ok(Lookup::Busy)) {
                 return Ok(lookup);
             }
         }
+
         Err(LoadError::WaitTimeout { key: key.to_owned(), wait: self.options.wait })
     }
 

@@ -144,7 +144,8 @@ impl<'a> Call<'a> {
                 return Err(self.failure());
             }
 
-            // The attempts of the other deliveries have time limits of their own.
+            // Only a hedged call must wake up at its deadline. With the other kinds of delivery, each attempt
+            // has its own timeout.
             let is_hedged = self.request.delivery == Delivery::Hedged;
             let ended = first_to_end(&mut self.in_flight);
             let ended = match next_start.or(is_hedged.then_some(self.deadline)) {
@@ -210,7 +211,8 @@ impl<'a> Call<'a> {
         self.request.is_write && (self.has_unknown_attempt || !self.in_flight.is_empty())
     }
 
-    /// Sends the attempts that are due. Returns when the next one is, unless that is after the deadline.
+    /// Sends the attempts that are due. Returns the time of the next attempt, unless that is after the
+    /// deadline.
     fn send_if_due(&mut self) -> Result<Option<Instant>, ClientError> {
         loop {
             let now = Instant::now();
@@ -437,13 +439,15 @@ impl<'a> Call<'a> {
     fn handle_refusal(&mut self, problem: ProblemDetails) {
         self.has_unknown_attempt |= problem.outcome == Some(Outcome::Unknown);
 
-        // Only a hedged call waits as a 429 demands. The others must not pass their load on to the next node.
+        // Only a hedged call retries after a 429, because it waits as long as the response demands. The other
+        // calls would just pass their load on to the next node.
         let is_throttled = problem.status == 429 && self.request.delivery != Delivery::Hedged;
         if problem.is_transient() && !is_throttled {
             return self.retry_refused(problem);
         }
 
-        // Another attempt of a write may still get the stored response, which would settle the outcome.
+        // The refusal is final, but another attempt of a write may still receive the stored response, which
+        // would settle the outcome. Wait for the attempts in flight for at most one hedge delay.
         self.deadline = self.deadline.min(after(self.client.hedge_delay));
         if !self.request.is_write {
             self.in_flight.clear();
@@ -519,7 +523,8 @@ impl<'a> Call<'a> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        // A hedge that overtakes a silent attempt shows that one node is at fault, and not the whole cluster.
+        // If a hedge overtook a silent attempt, one node is slow and the cluster is not overloaded. Such
+        // hedges therefore do not count against the budget.
         let budget = &self.client.shared.budget;
         match self.overtaken_by {
             Some(Kind::Hedge) => budget.refund(self.hedges),

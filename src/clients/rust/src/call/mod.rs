@@ -77,8 +77,9 @@ impl Client {
         if request.has_idempotency_key && self.shared.clock.time_ms_at(deadline).is_none() {
             match self.probe(request, request.delivery.clone(), deadline).await {
                 Ok(_) => {}
-                // The write itself gets a refusal that says more than the probe's, such as that the cluster
-                // has not been bootstrapped. If it succeeds instead, its record has the default lifetime.
+                // Send the write although the probe was refused, because its own refusal is more specific,
+                // such as that the cluster has not been bootstrapped. If it succeeds instead, its idempotency
+                // record has the default TTL.
                 Err(ClientError::Rejected(_)) if request.delivery == Delivery::OnePass => {}
                 Err(error) => return Err(error),
             }
@@ -120,7 +121,8 @@ impl Client {
                 Err(error) => return Err(failure.unwrap_or(error)),
             };
 
-            // A 503 delays only its own endpoint, which the probe chooses again if there is no other.
+            // The `Retry-After` of a 503 applies only to the endpoint that sent it. The probe chooses that
+            // endpoint again if there is no other.
             if let Some(ClientError::Rejected(problem)) = &failure
                 && problem.status == 503
                 && problem.endpoint == endpoint

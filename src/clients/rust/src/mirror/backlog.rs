@@ -21,7 +21,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFERS_IN_FLIGHT: usize = 4;
 /// How often a transfer is started before the key counts as failed.
 const TRANSFER_ATTEMPTS_MAX: usize = 3;
-/// The longest pause after a round of transfers, during which further changes are coalesced.
+/// The longest pause after a pass over the backlog, during which further changes are coalesced.
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(5);
 const FAILED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// With more rejected keys than this, the problem is not with single keys, and the mirror stops.
@@ -38,7 +38,7 @@ pub(super) struct Backlog {
 }
 
 impl<D: MirrorDestination> Mirror<D> {
-    /// Transfers the keys of the backlog in rounds, and records the mirror's progress after each.
+    /// Transfers the keys of the backlog in repeated passes, and records the mirror's progress after each.
     pub(super) async fn drain_backlog(&self) -> Result<(), D::Error> {
         let mut failed = KeyBatch::new();
         let mut retried_at = Instant::now();
@@ -46,15 +46,18 @@ impl<D: MirrorDestination> Mirror<D> {
         loop {
             self.backlog_changed.notified().await;
             let Backlog { mut keys, cursor, caught_up_ns } = std::mem::take(&mut *self.backlog.lock());
+
             if retried_at.elapsed() >= FAILED_RETRY_INTERVAL {
                 retried_at = Instant::now();
                 for (key, deleted) in &failed {
                     keys.entry(key.clone()).or_insert(*deleted);
                 }
             }
+
             let started = Instant::now();
             let has_keys = !keys.is_empty();
             self.transfer_all(keys, &mut failed).await?;
+
             // A restarted mirror must find the failed keys again, so the cursor stays before their changes.
             if let Some(cursor) = cursor
                 && failed.is_empty()
@@ -65,6 +68,7 @@ impl<D: MirrorDestination> Mirror<D> {
                     self.to.save_cursor(cursor).await;
                 }
             }
+
             if has_keys {
                 sleep(started.elapsed().min(ROUND_PAUSE_MAX)).await;
             }
@@ -121,8 +125,8 @@ impl<D: MirrorDestination> Mirror<D> {
         let parts = StateParts::new(key.clone(), body, requested_ms..=clock::wall_ms());
         self.stats.count(self.to.merge_parts(parts).await?);
         if D::RESOLVES_CONFLICTS {
-            // A full copy after a flush removes only the keys that the destination had when the copy listed
-            // them.
+            // Check whether the key was removed during the transfer. A full copy after a flush would miss it,
+            // because the copy removes only the keys that the destination had when they were listed.
             self.merge_keys(&mut KeyBatch::from([(key.clone(), None)]), true).await?;
         }
         Ok(())

@@ -40,7 +40,8 @@ impl Claims {
     /// Claims a key, and waits until an earlier claim is released. Only one caller at a time may wait for a
     /// key.
     pub(super) async fn claim(&self, key: &Bytes) -> Claim<'_> {
-        // The claim counts at once. Otherwise the batches could claim a busy key again and again.
+        // Register the claim before waiting. Otherwise the batches could claim a busy key again and again,
+        // and starve this caller.
         *self.counts.lock().entry(key.clone()).or_default() += 1;
         let claim = Claim { claims: self, keys: vec![key.clone()] };
         loop {

@@ -78,7 +78,8 @@ impl MirrorDestination for ClusterDestination {
         while let Some(part) = parts.next_part().await? {
             let request = self.merge_request(part).timeout(PART_TIMEOUT);
             let merged: MergedStates = self.client.call(&request).await?.parse()?;
-            // The destination may already have a newer state.
+            // Stop once the destination has applied the state, or has reported that it already has a newer
+            // one.
             if merged.applied + merged.stale > 0 {
                 return Ok(merged);
             }

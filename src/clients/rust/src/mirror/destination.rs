@@ -142,6 +142,7 @@ impl StateParts {
             detail,
             is_write: false,
         };
+
         loop {
             // Each part follows its length in four little-endian bytes.
             let len = received.first_chunk::<4>().map(|len| u32::from_le_bytes(*len) as usize);
@@ -155,6 +156,7 @@ impl StateParts {
                 }
                 _ => {}
             }
+
             match timeout(PART_TIMEOUT, body.frame()).await {
                 Ok(Some(Ok(frame))) => received.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 Ok(Some(Err(error))) => return Err(broken(error.to_string())),

@@ -90,7 +90,7 @@ impl Endpoints {
             }
         }
 
-        // The advertised addresses may not be reachable from here.
+        // Keep the configured addresses too, because this client may be unable to reach the advertised ones.
         for url in &self.given {
             if endpoints.iter().all(|endpoint| endpoint.url != *url) {
                 endpoints.push(endpoint(url, None));
