@@ -5,9 +5,9 @@
 pub struct Tolerances {
     /// How early a key may expire, in ms, in addition to clock drift.
     pub early_ms: Option<u64>,
-    /// How long after its deadline a leader read may still return a key, in ms, in addition to clock drift.
-    /// Time without a leader counts towards TTLs, so this covers only the delay of the messages that carry
-    /// the time.
+    /// How long after its expiry time a leader read may still return a key, in ms, in addition to clock
+    /// drift. Time without a leader counts towards TTLs, so this covers only the delay of the messages that
+    /// carry the time.
     pub late_ms: Option<u64>,
     /// Maximum clock drift, as a divisor: 5 means that clocks may run fast or slow by one fifth.
     pub drift_divisor: u64,

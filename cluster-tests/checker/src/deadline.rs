@@ -1,7 +1,7 @@
-//! Tracks the possible range of a key's deadline, and of the group time at which an operation took effect.
+//! Tracks the possible range of a key's expiry time, and of the group time at which an operation took effect.
 //!
-//! An operation with an unknown outcome reports no time, so a deadline that it set is only known as a range.
-//! The range is exact: every result that depends on the deadline either narrows or contradicts it.
+//! An operation with an unknown outcome reports no time, so an expiry time that it set is only known as a
+//! range. The range is exact: every result that depends on the expiry time either narrows or contradicts it.
 
 use std::fmt;
 
@@ -47,16 +47,17 @@ impl EffectTime {
     }
 }
 
-/// The possible range of a key's deadline.
+/// The possible range of a key's expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Deadline {
-    /// The key has no deadline.
+    /// The key has no expiry time.
     Never,
-    /// The key has a deadline within this range.
+    /// The key has an expiry time within this range.
     Within {
-        /// The earliest possible deadline, in ms of group time.
+        /// The earliest possible expiry time, in ms of group time.
         low: u64,
-        /// The latest possible deadline. `None` while the time of the write that set it has no upper bound.
+        /// The latest possible expiry time. `None` while the time of the write that set it has no upper
+        /// bound.
         high: Option<u64>,
         /// The TTL of that write in ms, while the write's time is unknown.
         ttl: Option<u64>,
@@ -64,8 +65,8 @@ pub(crate) enum Deadline {
 }
 
 impl Deadline {
-    /// The deadline of a key written at `when`, with group time at least `now`, and before the `previous`
-    /// deadline passed.
+    /// The expiry time of a key written at `when`, with group time at least `now`, and before the `previous`
+    /// expiry time passed.
     pub(crate) fn set(ttl: Option<u64>, when: EffectTime, now: u64, previous: Self) -> Self {
         let Some(ttl) = ttl else { return Self::Never };
         let low = now.saturating_add(ttl);
@@ -115,7 +116,7 @@ impl Deadline {
         }
     }
 
-    /// The lower bound on group time if the deadline had passed at `when`. `None` if that is impossible.
+    /// The lower bound on group time if the expiry time had passed at `when`. `None` if that is impossible.
     pub(crate) fn passed(self, when: EffectTime, now: u64) -> Option<u64> {
         let Self::Within { low, .. } = self else { return None };
         when.latest().is_none_or(|latest| low <= latest).then_some(now.max(low))

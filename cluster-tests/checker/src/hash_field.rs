@@ -1,9 +1,9 @@
-//! Hash fields in histories. A field is checked like a key: it is a register with a deadline, but without
+//! Hash fields in histories. A field is checked like a key: it is a register with an expiry time, but without
 //! versions.
 //!
 //! The history key `field-HASH.FIELD` names the field `FIELD` of the hash `field-HASH`. The fields of one
-//! hash are checked independently, so a deadline that removes or affects another field is a violation. This
-//! module gives the simulator and the harness the same Redis commands for them.
+//! hash are checked independently, so an expiry time that removes or affects another field is a violation.
+//! This module gives the simulator and the harness the same Redis commands for them.
 
 use crate::history::{Expect, Input, Output, Seen};
 

@@ -56,13 +56,13 @@ use crate::history::{Consistency, Input, Operation, Outcome};
 /// Step limit for the search on one key: seconds of work, and far more than a valid history needs.
 pub const STEPS_MAX: u64 = 5_000_000;
 
-/// Runs every check that does not need real time on a Quorate history. Deadlines are checked against the
+/// Runs every check that does not need real time on a Quorate history. Expiry times are checked against the
 /// group time in the responses.
 pub fn check(history: &[Operation]) -> Verdict {
     check_with_tolerances(history, &Tolerances::NONE)
 }
 
-/// Runs every check on a Quorate history, including deadlines against real time.
+/// Runs every check on a Quorate history, including expiry times against real time.
 pub fn check_with_tolerances(history: &[Operation], tolerances: &Tolerances) -> Verdict {
     let mut verdict = check_linearizable(&Register::default(), history);
     let mut violations = order::check(history, tolerances);

@@ -49,6 +49,7 @@ pub fn check<'a>(published: &'a [Published], subscription: &'a Subscription) -> 
     let mut received = BTreeSet::new();
     // The index of the latest message that has arrived from each publisher.
     let mut latest: BTreeMap<usize, usize> = BTreeMap::new();
+
     for message in subscription.received.iter().map(String::as_str) {
         let Some(&index) = indexes.get(message) else {
             anomalies.push((Anomaly::Invented, message));
@@ -62,6 +63,9 @@ pub fn check<'a>(published: &'a [Published], subscription: &'a Subscription) -> 
         }
         *latest = index.max(*latest);
     }
+
+    // A subscriber that was disconnected may lack a publisher's last messages, but not one that precedes a
+    // message that it received.
     for (index, one) in published.iter().enumerate() {
         let is_expected = one.is_acknowledged && one.called_ns >= subscription.subscribed_ns;
         let is_overtaken = latest.get(&one.publisher).is_some_and(|latest| *latest > index);
@@ -69,6 +73,7 @@ pub fn check<'a>(published: &'a [Published], subscription: &'a Subscription) -> 
             anomalies.push((Anomaly::Missed, one.message.as_str()));
         }
     }
+
     anomalies
 }
 

@@ -1,8 +1,8 @@
-//! The sequential specification of one key of the TTL map: a register with a version and a deadline.
+//! The sequential specification of one key of the TTL map: a register with a version and an expiry time.
 //!
-//! An operation first finds the key present or expired, as its time and the deadline allow; from there its
+//! An operation first finds the key present or expired, as its time and the expiry time allow; from there its
 //! effect is deterministic. The effect of an operation with unknown outcome is only partly known: its version
-//! is learned from the first result that reports it, and its deadline is tracked as a range. Reported
+//! is learned from the first result that reports it, and its expiry time is tracked as a range. Reported
 //! versions only increase, even across deletes, and so does group time. A history without versions or times
 //! (a public history) is checked by values only.
 
@@ -174,13 +174,14 @@ impl State {
         (!holds && version_matches).then_some(self)
     }
 
-    /// The value and deadline after a write, or `None` if it has no effect in this state.
+    /// The value and expiry time after a write, or `None` if it has no effect in this state.
     fn new_entry(&mut self, register: &Register, op: &Operation) -> Option<(Value, Deadline)> {
         let old = self.entry.as_ref();
         let old_deadline = old.map_or(Deadline::Never, |entry| entry.deadline);
-        // If the write depends on the key's presence, it happened before the old deadline.
+        // If the write depends on the key's presence, it happened before the old expiry time.
         let before = if depends_on_presence(op) { old_deadline } else { Deadline::Never };
         let fresh = Deadline::set(op.input.ttl_ms(), EffectTime::of(op), self.now, before);
+
         Some(match &op.input {
             Input::Get(_) | Input::Delete => return None,
             Input::Set { value, .. } => (register.abstract_value(value.clone()), fresh),

@@ -35,9 +35,9 @@ pub enum Kind {
     LocalStale,
     /// Group time went back.
     TimeBackwards,
-    /// A key expired before its deadline.
+    /// A key expired before its expiry time.
     ExpiredEarly,
-    /// A key was still present after its deadline.
+    /// A key was still present after its expiry time.
     ExpiredLate,
     /// No order of the operations explains the results.
     NotLinearizable,

@@ -1,7 +1,7 @@
 //! Compares the search and its model with a reference store that is run in every order and at every group
 //! time.
 //!
-//! The store is the one that generates histories: a map with deadlines, written independently of the
+//! The store is the one that generates histories: a map with expiry times, written independently of the
 //! checker's model. It produces a history, and then some results are falsified.
 
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ use crate::register::Register;
 use crate::search::{SearchResult, search};
 use crate::{STEPS_MAX, describe, interval};
 
-/// The latest group time at which an operation can take effect, in ms. Later than every possible deadline.
+/// The latest group time at which an operation can take effect, in ms. Later than every possible expiry time.
 const TIME_MS_MAX: u64 = 24;
 
 /// The parameters from which one operation is generated.

@@ -32,6 +32,7 @@ fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], state: &Stat
 fn random_operation(random: &mut StdRng) -> Operation {
     let value = |random: &mut StdRng| ["1", "2", "3"].choose(random).map(ToString::to_string).unwrap();
     let version = |random: &mut StdRng| random.random_bool(0.4).then(|| random.random_range(1..5));
+
     let input = match random.random_range(0..6) {
         0 => Input::Set { value: value(random), ttl_ms: None },
         1 => Input::Delete,
@@ -44,6 +45,7 @@ fn random_operation(random: &mut StdRng) -> Operation {
         4 => Input::Incr { by: 1 },
         _ => Input::Get(Consistency::Linearizable),
     };
+
     let is_cas = matches!(input, Input::Cas { .. });
     let output = match &input {
         Input::Get(_) if random.random_bool(0.2) => Output::Read(None),
@@ -52,6 +54,7 @@ fn random_operation(random: &mut StdRng) -> Operation {
         _ if is_cas && random.random_bool(0.4) => Output::Mismatch { current: version(random) },
         _ => Output::Written { version: version(random), created: None, value: None },
     };
+
     let known = random.random_bool(0.7);
     let call_ns = random.random_range(0..20);
     Operation {

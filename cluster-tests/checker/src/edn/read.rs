@@ -56,6 +56,7 @@ impl Reader {
             let process = map.get("process").as_u64().unwrap_or_default();
             let at_ns = map.get("time").as_u64().unwrap_or(index as u64);
             let context = || format!("map {index}: {map}");
+
             if map.get("type").as_name() == "invoke" {
                 let operation = self.invoked(map, process, at_ns).with_context(context)?;
                 if running.insert(process, history.len()).is_some() {
@@ -70,6 +71,8 @@ impl Reader {
                 self.complete(&mut history[called], map, at_ns).with_context(context)?;
             }
         }
+
+        // An operation that never completed lasts until the end of the history.
         let end_ns = history.iter().map(|op| op.return_ns.max(op.call_ns)).max().unwrap_or_default();
         for left in running.values() {
             history[*left].return_ns = end_ns;
@@ -102,6 +105,7 @@ impl Reader {
     fn input(&self, map: &Value, value: &Value) -> anyhow::Result<Input> {
         let ttl_ms = map.get("ttl").as_u64();
         let cas = |expect, value: &Value| Input::Cas { expect, value: unquoted(value), ttl_ms };
+
         Ok(match (map.get("f").as_name(), value) {
             ("read" | "r", _) => Input::Get(match map.get("consistency").as_name() {
                 "local" => Consistency::Local,

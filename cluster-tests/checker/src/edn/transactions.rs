@@ -23,6 +23,7 @@ use crate::transactions::{MicroOp, Transaction};
 pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
     let mut history: Vec<Transaction> = Vec::new();
     let mut running: BTreeMap<u64, usize> = BTreeMap::new();
+
     for (position, map) in (0..).zip(maps(text)?) {
         let Some(client) = client(&map) else { continue };
         let outcome = match map.get("type").as_name() {
@@ -36,6 +37,7 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
             other => bail!("unknown :type :{other}"),
         };
         let operations = operations(map.get("value"), outcome).with_context(|| map.to_string())?;
+
         if map.get("type").as_name() == "invoke" {
             let continues_pipeline = map.get("continues-pipeline").as_bool().unwrap_or(false);
             history.push(Transaction {
@@ -48,10 +50,12 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
             });
             continue;
         }
+
         let called =
             running.remove(&client).with_context(|| format!("a completion without an invocation: {map}"))?;
         history[called] = Transaction { return_ns: position, outcome, operations, ..history[called].clone() };
     }
+
     Ok(history)
 }
 

@@ -73,6 +73,7 @@ impl fmt::Display for Value {
                 write!(f, "{space}{value}")
             })
         };
+
         match self {
             Self::Nil => write!(f, "nil"),
             Self::Bool(value) => write!(f, "{value}"),
@@ -174,6 +175,7 @@ impl Parser<'_> {
         if first == '"' {
             return self.string().map(Some);
         }
+
         if self.eat("[") {
             return self.until("]").map(|values| Some(Value::List(values)));
         }
@@ -186,6 +188,8 @@ impl Parser<'_> {
         if self.eat("{") {
             return self.map().map(Some);
         }
+
+        // `#_` discards the next form. Any other `#` starts a tag, which is ignored.
         if self.eat("#_") {
             self.form()?.ok_or_else(|| self.error("nothing to discard"))?;
             return self.form();
@@ -194,6 +198,7 @@ impl Parser<'_> {
             self.token();
             return self.form()?.ok_or_else(|| self.error("a tag without a form")).map(Some);
         }
+
         let token = self.token();
         if token.is_empty() { Err(self.error("unexpected character")) } else { Ok(Some(atom(token))) }
     }
@@ -228,6 +233,7 @@ impl Parser<'_> {
         let mut text = String::new();
         let begin = self.at + 1;
         let mut chars = self.text[begin..].char_indices();
+
         while let Some((at, c)) = chars.next() {
             match c {
                 '"' => {
@@ -249,6 +255,7 @@ impl Parser<'_> {
                 c => text.push(c),
             }
         }
+
         Err(self.error("unterminated string"))
     }
 }

@@ -21,6 +21,7 @@ fn map(op: &Operation, index: usize, returned: bool) -> Value {
     let (kind, error) = if returned { kind(op) } else { ("invoke", Value::Nil) };
     pairs.add("type", Value::keyword(kind));
     pairs.add("f", Value::keyword(f));
+
     let read = match (&op.output, returned) {
         (Some(Output::Read(Some(seen))), true) => Some(Value::Text(seen.value.clone())),
         _ => None,
@@ -30,6 +31,7 @@ fn map(op: &Operation, index: usize, returned: bool) -> Value {
     pairs.0.push((Value::keyword("process"), int(op.process)));
     pairs.0.push((Value::keyword("time"), int(if returned { op.return_ns } else { op.call_ns })));
     pairs.0.push((Value::keyword("id"), int(index as u64)));
+
     if returned {
         pairs.add("error", error);
         add_result_fields(op, &mut pairs);
@@ -41,6 +43,7 @@ fn map(op: &Operation, index: usize, returned: bool) -> Value {
             pairs.add(name, value);
         }
     }
+
     Value::Map(pairs.0)
 }
 
@@ -58,6 +61,7 @@ impl Pairs {
 fn call(input: &Input) -> (&'static str, Value, Vec<(&'static str, Value)>) {
     let text = |value: &String| Value::Text(value.clone());
     let ttl = vec![("ttl", option(input.ttl_ms()))];
+
     match input {
         Input::Get(consistency) => {
             let name = match consistency {

@@ -86,16 +86,20 @@ pub fn generate(options: &HistoryOptions) -> Vec<Operation> {
 fn plan(options: &HistoryOptions, random: &mut StdRng) -> Vec<Planned> {
     let mut free_at = vec![0; options.clients];
     let mut planned = Vec::with_capacity(options.operations);
+
     for _ in 0..options.operations {
         let client = (0..options.clients).min_by_key(|client| free_at[*client]).unwrap_or_default();
         let call_ns: u64 = free_at[client] + random.random_range(1..PAUSE_US_MAX * 1000);
         let took_ns = random.random_range(2..LATENCY_US_MAX * 1000);
+
+        // An operation whose response is lost may take effect after it has returned, or never.
         let lost = random.random_bool(options.unknown);
         let at_ns = match lost {
             false => Some(call_ns + random.random_range(1..took_ns)),
             true if random.random() => Some(call_ns + random.random_range(1..took_ns * 10)),
             true => None,
         };
+
         free_at[client] = call_ns + took_ns;
         let operation = Operation {
             client: client as u64,
@@ -109,6 +113,7 @@ fn plan(options: &HistoryOptions, random: &mut StdRng) -> Vec<Planned> {
         };
         planned.push(Planned { operation, at_ns });
     }
+
     planned
 }
 

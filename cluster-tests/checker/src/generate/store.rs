@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use crate::history::{Expect, Expires, Input, Output, Seen};
 
-/// A sequential key-value store with versions and deadlines.
+/// A sequential key-value store with versions and expiry times.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Store {
     entries: HashMap<String, Entry>,
@@ -30,6 +30,7 @@ impl Store {
         if self.entries.get(key).is_some_and(|e| e.deadline_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);
         }
+
         let old = self.entries.get(key).cloned();
         let old_deadline = old.as_ref().and_then(|entry| entry.deadline_ms);
         let fresh = |ttl_ms: Option<u64>| ttl_ms.map(|ttl| now_ms + ttl);
@@ -53,11 +54,13 @@ impl Store {
                 None => return (Output::Missing, Expires::Unreported),
             },
         };
+
         let returned = matches!(input, Input::Incr { .. }).then(|| value.clone());
         self.version += 1;
         let entry = Entry { value, version: self.version, deadline_ms };
         let expires = remaining_ttl(&entry, now_ms);
         self.entries.insert(key.to_owned(), entry);
+
         (
             Output::Written { version: Some(self.version), created: Some(old.is_none()), value: returned },
             expires,

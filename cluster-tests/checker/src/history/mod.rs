@@ -75,22 +75,22 @@ pub enum Input {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ttl_ms: Option<u64>,
     },
-    /// Add to the key's number. An absent key counts as 0. Keeps any deadline.
+    /// Add to the key's number. An absent key counts as 0. Keeps any expiry time.
     Incr {
         /// What to add.
         by: i64,
     },
-    /// Append to the key's value. An absent key counts as empty. Keeps any deadline.
+    /// Append to the key's value. An absent key counts as empty. Keeps any expiry time.
     Append {
         /// What to append.
         value: String,
     },
-    /// Set a new deadline on an existing key. Increases its version.
+    /// Set a new expiry time on an existing key. Increases its version.
     Touch {
         /// Time to live, ms of group time.
         ttl_ms: u64,
     },
-    /// Remove the deadline from an existing key. Increases its version.
+    /// Remove the expiry time from an existing key. Increases its version.
     Persist,
 }
 
@@ -190,7 +190,7 @@ pub enum Expires {
     /// The response did not include the expiry.
     #[default]
     Unreported,
-    /// The key has no deadline.
+    /// The key has no expiry time.
     Never,
     /// The key expires this many ms after the group time of the response.
     In(u64),

@@ -11,8 +11,8 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
         .filter_map(|op| Some((version(op)?, *op)))
         .collect();
     writes.sort_by_key(|(version, _)| *version);
-    // A write without a version may have released the lock. Its outcome is unknown, or it used the Redis
-    // protocol.
+    // A write without a version may have released the lock. A write has no version if its outcome is unknown,
+    // or if it used the Redis protocol.
     let unordered: Vec<_> = operations.iter().filter(|op| may_write(op) && version(op).is_none()).collect();
     for pair in writes.windows(2) {
         let before = pair[0].1;

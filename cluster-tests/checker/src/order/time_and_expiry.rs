@@ -45,7 +45,7 @@ fn time_is_monotonic<'a>(operations: &[&'a Operation], report: &mut impl Reporte
     );
 }
 
-/// Reports a key that is absent too soon after the only write that can have set its deadline.
+/// Reports a key that is absent too soon after the only write that can have set its expiry time.
 fn never_early<'a>(
     operations: &[&'a Operation],
     early_ms: u64,
@@ -97,7 +97,7 @@ fn never_late<'a>(
 }
 
 /// Like [`never_late`] for reads without a version, such as those of hash fields. The value identifies the
-/// write, whose deadline applies unless another operation may have changed it in between.
+/// write, whose expiry time applies unless another operation may have changed it in between.
 fn never_late_without_versions<'a>(
     operations: &[&'a Operation],
     late_ms: u64,

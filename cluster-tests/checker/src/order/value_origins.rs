@@ -40,7 +40,7 @@ fn writers<'a>(operations: &[&'a Operation]) -> HashMap<&'a str, (&'a Operation,
     writers
 }
 
-/// A value with a single writer must have a single version, unless its deadline was changed.
+/// A value with a single writer must have a single version, unless its expiry time was changed.
 fn applied_once<'a>(
     operations: &[&'a Operation],
     writers: &HashMap<&str, (&'a Operation, usize)>,

@@ -82,6 +82,7 @@ fn no_resurrection<'a>(operations: &[&'a Operation], report: &mut impl Reporter<
         let since = first_seen_ns.entry(version).or_insert(op.return_ns);
         *since = op.return_ns.min(*since);
     }
+
     let absent: Vec<&Operation> = operations.iter().filter(|op| observes_absent(op)).copied().collect();
     let seen_again: Vec<&Operation> = operations
         .iter()
@@ -89,6 +90,7 @@ fn no_resurrection<'a>(operations: &[&'a Operation], report: &mut impl Reporter<
         .filter(|op| version(op).is_some())
         .copied()
         .collect();
+
     // The absence with the latest call time is the strongest evidence.
     largest_before(
         &absent,

@@ -11,8 +11,8 @@ use crate::model::Model;
 /// The limit on consecutive operations with unknown outcome, for successive attempts.
 const RUNS_MAX: [usize; 3] = [1, 2, 3];
 
-/// For successive rounds, the divisor of the remaining steps that gives each attempt's budget. The steps left
-/// after them go to an attempt without a run limit.
+/// For each pass of the search, the divisor of the remaining steps that gives each attempt's budget. The
+/// steps left after these passes go to an attempt without a run limit.
 const BUDGET_DIVISORS: [u64; 3] = [1000, 100, 10];
 
 impl<M: Model> Search<'_, M> {

@@ -1,4 +1,4 @@
-//! Tests that deadlines are checked against reported group time, for every operation that sets, keeps or
+//! Tests that expiry times are checked against reported group time, for every operation that sets, keeps or
 //! observes one.
 
 use super::*;

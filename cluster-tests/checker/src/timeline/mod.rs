@@ -62,11 +62,13 @@ fn section(page: &mut String, drawing: &Drawing) {
     let _ = write!(page, "<section><h2>{kind:?} on key {key}</h2><p>{detail}</p><div class=scroll>");
     svg(page, drawing);
     page.push_str("</div>");
+
     if let Some(stuck) = &drawing.stuck {
         let state = escape(&stuck.state);
         let _ =
             write!(page, "<p>After {} operations in this order the key is {state}.</p>", stuck.placed.len());
     }
+
     page.push_str("<table><tr><th>#<th>process<th>called … returned, µs<th>operation<th>group time, ms</tr>");
     for (index, op) in drawing.operations.iter().enumerate() {
         let rank = rank(drawing, index);

@@ -45,6 +45,7 @@ impl Tarjan<'_> {
         if self.numbers[root] != UNVISITED {
             return;
         }
+
         self.begin(root);
         // The path from the root, with the number of edges already followed from each node.
         let mut path = vec![(root, 0)];
@@ -60,6 +61,7 @@ impl Tarjan<'_> {
                     self.lowlink[node] = self.lowlink[node].min(self.numbers[next]);
                 }
             } else {
+                // All edges of the node have been followed, so the search returns to its parent.
                 path.pop();
                 if let Some((before, _)) = path.last() {
                     self.lowlink[*before] = self.lowlink[*before].min(self.lowlink[node]);

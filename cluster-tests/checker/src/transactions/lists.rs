@@ -151,10 +151,12 @@ impl<'a> ListHistory<'a> {
                 );
                 continue;
             };
+
             let writer = self.appends[append].transaction;
             if self.appends[append].observed_by.replace(read) == Some(read) {
                 self.record(AnomalyKind::Duplicate, format!("contains {element} twice"), &[reader, writer]);
             }
+
             if self.history[writer].outcome == Outcome::Fail {
                 self.record(
                     AnomalyKind::G1a,
@@ -245,6 +247,7 @@ impl<'a> ListHistory<'a> {
         for pair in writers.windows(2) {
             graph.add(pair[0].1, Relation::WriteWrite, pair[1].1, number);
         }
+
         let mut read_all = Vec::new();
         for read in self.reads.iter().filter(|read| read.is_prefix) {
             let next = writers.partition_point(|(position, _)| *position < read.elements.len());
@@ -256,6 +259,9 @@ impl<'a> ListHistory<'a> {
                 None => read_all.push(read.transaction),
             }
         }
+
+        // An append that no read observed comes after every read that saw all observed appends, and after the
+        // last observed append.
         let unobserved = self.unobserved_writers(committed);
         read_all.dedup();
         graph.add_all(&read_all, Relation::ReadWrite, &unobserved, number);

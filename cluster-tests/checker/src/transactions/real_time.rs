@@ -20,6 +20,7 @@ pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut
         }
     }
     events.sort_unstable();
+
     let mut junction: Option<usize> = None;
     let mut has_calls = true;
     for (_, is_return, number) in events {

@@ -132,6 +132,7 @@ fn report(file: &Path, history: &[Operation], verdict: &Verdict) -> anyhow::Resu
     for violation in &verdict.violations {
         keys.entry(&violation.key).or_default().1.push(violation);
     }
+
     let mut out = std::io::stdout().lock();
     let status = match (verdict.violations.is_empty(), verdict.undecided.is_empty()) {
         (false, _) => "FAILED",
@@ -139,6 +140,7 @@ fn report(file: &Path, history: &[Operation], verdict: &Verdict) -> anyhow::Resu
         (true, true) => "ok",
     };
     writeln!(out, "{}: {status}, {} operations on {} keys", file.display(), history.len(), keys.len())?;
+
     for (key, (operations, violations)) in &keys {
         let undecided = verdict.undecided.iter().any(|undecided| undecided == key);
         let status = match (violations.is_empty(), undecided) {
