@@ -77,6 +77,7 @@ impl Server {
         let context = self.context;
         match plan {
             Plan::Immediate(reply) => reply,
+
             Plan::Read { reads, builder: shape } => {
                 assert!(!reads.is_empty(), "read plan without keys");
                 let time_ms = self.apply(&[]).time_ms;
@@ -86,6 +87,7 @@ impl Server {
                     .collect();
                 shape.build(&context, &mut found)
             }
+
             Plan::Write { commands, builder: shape } => {
                 assert!(!commands.is_empty(), "write plan without commands");
                 let Replies { time_ms, replies } = self.apply(&commands);
@@ -96,12 +98,14 @@ impl Server {
                 self.written_keys.extend(keys);
                 shape.build(&context, replies.into_iter().map(|reply| Applied { reply, time_ms }).collect())
             }
+
             Plan::Pop(takes, nothing) => {
                 let mut replies = takes.into_iter().map(|PopPlan { command, builder: shape }| {
                     self.execute(Plan::Write { commands: Few::from([command]), builder: shape })
                 });
                 replies.find(|reply| !reply.is_null()).unwrap_or(nothing)
             }
+
             Plan::Steps(steps) => {
                 let mut call = |name: &'static str, arguments: Vec<Bytes>| {
                     let name = Bytes::from_static(name.as_bytes());
@@ -112,6 +116,7 @@ impl Server {
                 };
                 steps.run(&mut call).unwrap_or_else(|failed| failed)
             }
+
             Plan::Wait(_) => Value::err("the command needs a node"),
             Plan::Keyspace(keyspace) => self.execute_keyspace(keyspace),
         }

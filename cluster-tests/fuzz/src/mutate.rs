@@ -64,11 +64,13 @@ impl Mutator {
         let at = self.below(count);
         let spec = quorate_commands::planners::commands().nth(at).map(|command| command.spec);
         let Some(spec) = spec else { return Vec::new() };
+
         let needed = spec.arity.unsigned_abs() as usize - 1;
         let takes_more = spec.arity < 0 && self.below(2) == 0;
         let extra = if takes_more { self.below(EXTRA_MAX + 1) } else { usize::from(self.below(16) == 0) };
         let mut args = vec![spec.name.as_bytes().to_vec()];
         args.extend((0..needed + extra).map(|_| self.argument()));
+
         // Random arguments almost never form a counted list.
         if let Some((before, keyword)) = counted_list(spec.name)
             && self.below(4) > 0
@@ -85,13 +87,15 @@ impl Mutator {
                 });
             }
         }
-        // Nor do they form a duration with its keyword, or a nested command.
+
+        // Random arguments also rarely form a duration with its keyword, or a nested command.
         if let Some((before, tail)) = required_tail(spec.name)
             && self.below(4) > 0
         {
             args.truncate(1 + before);
             args.extend(tail.split(' ').map(Vec::from));
         }
+
         // Mostly use one key per data type, or most commands would fail with `WRONGTYPE`.
         let own_key = match spec.group {
             "hash" | "list" | "set" | "sorted-set" | "stream" => Some(spec.group.as_bytes().to_vec()),
@@ -102,6 +106,7 @@ impl Mutator {
         {
             *first = key;
         }
+
         args
     }
 
