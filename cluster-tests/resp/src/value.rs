@@ -118,6 +118,7 @@ impl Token {
     pub(crate) fn read(input: &[u8]) -> io::Result<Option<(Self, usize)>> {
         let Some(end) = input.iter().position(|byte| matches!(byte, b'\r' | b'\n')) else { return Ok(None) };
         let Some(mut used) = skip_crlf(input, end)? else { return Ok(None) };
+
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let token = match &input[..end] {
             b"_" | b"$-1" | b"*-1" => Self::Scalar(Value::Null),
@@ -140,6 +141,7 @@ impl Token {
             }
             line => return Err(invalid(format!("\"{}\" does not start a value", line.escape_ascii()))),
         };
+
         Ok(Some((token, used)))
     }
 }
