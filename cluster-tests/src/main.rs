@@ -116,6 +116,7 @@ fn main() -> anyhow::Result<ExitCode> {
             true
         }
     };
+
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -47,6 +47,7 @@ impl Sim {
         let options =
             quorate_sim::Options { seconds: self.seconds, profile: self.profile, print: self.trace };
         let keep = self.keep.unwrap_or_else(std::env::temp_dir);
+
         if let Some(seed) = self.seed {
             let outcome = quorate_sim::run(seed, &options);
             let passed = outcome.violation.is_none();
@@ -56,10 +57,12 @@ impl Sim {
                 let transactions = edn::transactions_to_text(&outcome.transactions);
                 std::fs::write(quorate_sim::transactions_path(seed, &keep), transactions)?;
             }
+
             if self.json {
                 writeln!(out, "{}", serde_json::to_string(&outcome)?)?;
                 return Ok(passed);
             }
+
             let quorate_sim::Outcome { trace_hash, simulated_s, failover, ref history, .. } = outcome;
             let operations = history.len();
             writeln!(
@@ -69,6 +72,7 @@ impl Sim {
             seed_sweep::report(&outcome, &options, &keep, out)?;
             return Ok(passed);
         }
+
         let seeds = self.seeds.unwrap_or_default();
         let binary = std::env::current_exe()?;
         let sweep = Sweep { binary, seeds, jobs: self.jobs, resume: self.resume, keep, options };

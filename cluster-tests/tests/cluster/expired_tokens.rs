@@ -105,7 +105,7 @@ async fn creation_at_the_size_limit_deletes_expired_tokens() -> anyhow::Result<(
         let node = cluster.http(1)?;
         let patterns: Vec<String> = (0..200).map(|number| format!("~{number:0>250}")).collect();
 
-        // Each token has 50 kB of rules, and all users together may have 1 MiB.
+        // Each token has 50 kB of rules, and the limit for the rules of all users is 1 MiB.
         for number in 0..25 {
             create_expired(node, &format!("t{number}"), &patterns.join(" ")).await?;
         }

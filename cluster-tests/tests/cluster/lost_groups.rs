@@ -18,7 +18,7 @@ use tokio::time::{Instant, interval};
 
 use crate::support::{HEALED_WITHIN, get, is_ready, recover, redis, resp_address, with_cluster};
 
-/// The pause between two rounds of requests.
+/// The pause between two series of requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One key for each group, and whether that group has a quorum without these nodes.

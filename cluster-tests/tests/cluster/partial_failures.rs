@@ -22,7 +22,7 @@ use crate::support::{FAILOVER_MAX, is_ready, quorate, redis, resp_address, with_
 
 /// How long the cluster may take to adapt to a fault.
 const ADAPTED_WITHIN: Duration = Duration::from_secs(10);
-/// The pause between two rounds of requests. It outlasts a lease, which steady writes would renew.
+/// The pause between two series of requests. It outlasts a lease, which steady writes would renew.
 const IDLE: Duration = Duration::from_secs(1);
 /// With three groups, these keys are in different ones.
 const COMMANDS: [&str; 5] = ["GET a", "INCR b", "INCR c", "MSET a 1 b 1 c 1", "MGET a b c"];
@@ -209,7 +209,7 @@ pub(crate) fn inject(cluster: &Cluster, links: Links, conditions: Conditions) ->
     Ok(())
 }
 
-/// Sends rounds of requests through all nodes at the same time, and returns the errors.
+/// Sends several series of requests through all nodes at the same time, and returns the errors.
 async fn serve(cluster: &Cluster, rounds: u32, fault: &str) -> anyhow::Result<Vec<String>> {
     let clients = cluster.endpoints_for(Protocol::Resp).into_iter().map(async |(id, node)| {
         let mut errors = Vec::new();
