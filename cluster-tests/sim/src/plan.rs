@@ -176,7 +176,7 @@ pub enum Script {
 pub enum Scenario {
     /// Cross-group writes to a thousand keys, compared with a million.
     PopularKeys,
-    /// Other requests need the keys that consecutive rounds lock.
+    /// Other requests need the keys that consecutive commit rounds lock.
     FairRounds,
     /// Cross-group writes of 768 clients, compared with 48.
     ManyClients,
@@ -184,15 +184,15 @@ pub enum Scenario {
     FullNamespace,
     /// Single cross-group writes over links with a long delay.
     RoundTrips,
-    /// A key of the rounds is latched for long, once and then repeatedly.
+    /// A key that the commit rounds write is latched for a long time, first once and then repeatedly.
     SlowScripts,
     /// The coordinator changes, and then pauses.
     CoordinatorChange,
-    /// The coordinator is killed during a round. With odd seeds it loses power.
+    /// The coordinator is killed during a commit round. With odd seeds it loses power.
     CoordinatorCrash,
     /// The coordinator is killed while all kinds of transactions compete for a few keys on slow machines.
     ContendedCrash,
-    /// A group loses its quorum during a round. With odd seeds its leader survives.
+    /// A group loses its quorum during a commit round. With odd seeds its leader survives.
     LostQuorum,
     /// The disk of a leader stops responding.
     StalledDisk,
@@ -284,6 +284,7 @@ impl Plan {
         let nodes = if random.random_bool(0.7) { 3 } else { 5 };
         let default_seconds = random.random_range(8..=20);
         let small_chunk_bytes = small_chunk_bytes(seed);
+
         Self {
             nodes,
             groups: random.random_range(1..=3),

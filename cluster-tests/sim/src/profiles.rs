@@ -188,6 +188,7 @@ impl Profile {
 impl Plan {
     /// Restricts this plan to a profile.
     pub(crate) fn with_profile(self, profile: Profile, seed: Seed) -> Self {
+        // The profiles are derived from the following base plans.
         let calm = Self {
             faults_during_bootstrap: false,
             chunk_bytes: CHUNK_BYTES,
@@ -197,6 +198,7 @@ impl Plan {
             checks_majority_liveness: false,
             ..self.clone()
         };
+
         let three = Self {
             eviction_keys_max: 0,
             has_origin: false,
@@ -212,16 +214,19 @@ impl Plan {
             pause_ns: 5 * MS,
             ..calm.clone()
         };
+
         // Elections can start soon after a lease expires, and a lease is long compared with a restart or a
         // reconnect.
         let link = Link { latency_ns: MS / 10, jitter_ns: 0, ..Link::default() };
         let quick = Self { timing_ms: [60, 200, 1000], clients: 24, link, ..three.clone() };
+
         let scripted = Self {
             faults: Vec::new(),
             clients: 0,
             link: Link { latency_ns: 5 * MS, ..link },
             ..three.clone()
         };
+
         let measured = |scenario| Self {
             scenario: Some(scenario),
             redis: Some(CacheLimit::None),
@@ -232,20 +237,23 @@ impl Plan {
             link: Link { jitter_ns: 2 * MS, ..link },
             ..scripted.clone()
         };
+
         match profile {
             Profile::All => self,
             Profile::Redis => calm.for_redis(seed),
+
             Profile::FailedLeader => Self { script: Some(Script::FailedLeader), ..scripted },
             Profile::LostCandidate => Self { script: Some(Script::LostCandidate), ..scripted },
             Profile::StuckVoter => Self { script: Some(Script::StuckVoter), ..scripted },
             Profile::NarrowLinks => {
                 Self { script: Some(Script::NarrowLinks), nodes: 5, replication_factor: 5, ..scripted }
             }
+
             Profile::PopularKeys => measured(Scenario::PopularKeys),
             Profile::FairRounds => measured(Scenario::FairRounds),
             Profile::ManyClients => measured(Scenario::ManyClients),
             Profile::FullNamespace => measured(Scenario::FullNamespace),
-            // All syncs of a write together take less than one of these delays.
+            // The sum of all disk syncs of a write is less than this link latency.
             Profile::RoundTrips => {
                 Self { link: Link { latency_ns: 25 * MS, ..link }, ..measured(Scenario::RoundTrips) }
             }
@@ -257,6 +265,7 @@ impl Plan {
             }
             Profile::LostQuorum => measured(Scenario::LostQuorum),
             Profile::StalledDisk => Self { nodes: 3, groups: 3, ..measured(Scenario::StalledDisk) },
+
             Profile::FiveNodes => {
                 let loses_groups = seed.0.is_multiple_of(2);
                 let mut plan = Self {
@@ -274,18 +283,21 @@ impl Plan {
                 }
                 plan
             }
+
             Profile::Leases => Self {
                 faults: vec![Fault::Bridge, Fault::IsolateLeader, Fault::Pause, Fault::Kill],
                 fault_interval_ns: 300 * MS,
                 fault_duration_ns: 2500 * MS,
                 ..three
             },
+
             Profile::Transfers => Self {
                 faults: vec![Fault::LateResponses],
                 timing_ms: [100, 300, 500],
                 fault_interval_ns: 500 * MS,
                 ..quick
             },
+
             Profile::LateTransfers => Self {
                 faults: vec![Fault::LateTransfer],
                 timing_ms: [100, 300, 500],
@@ -293,6 +305,7 @@ impl Plan {
                 fault_interval_ns: 500 * MS,
                 ..quick
             },
+
             Profile::Elections => Self {
                 faults: vec![Fault::IsolateLeader, Fault::Drift],
                 clients: 33,
@@ -301,6 +314,7 @@ impl Plan {
                 fault_duration_ns: 4000 * MS,
                 ..quick
             },
+
             Profile::Refusals => Self {
                 faults: vec![Fault::RefuseLeader, Fault::Drift],
                 clients: 33,
@@ -309,6 +323,7 @@ impl Plan {
                 fault_duration_ns: 3000 * MS,
                 ..quick
             },
+
             Profile::Restarts => Self {
                 faults: vec![Fault::ForgetfulVoter],
                 clients: 33,
@@ -316,6 +331,7 @@ impl Plan {
                 fault_interval_ns: 2000 * MS,
                 ..quick
             },
+
             Profile::MixedTimeouts => Self {
                 faults: vec![Fault::IsolateLeader, Fault::RefuseLeader, Fault::Kill, Fault::Transfer],
                 other_timing_ms: Some([30, 100, 300]),
@@ -325,6 +341,7 @@ impl Plan {
                 fault_duration_ns: 2000 * MS,
                 ..quick
             },
+
             Profile::ChangedTimeouts => Self {
                 faults: vec![Fault::ForgetfulVoter],
                 other_timing_ms: Some([30, 100, 200]),
@@ -333,6 +350,7 @@ impl Plan {
                 fault_interval_ns: 2000 * MS,
                 ..quick
             },
+
             Profile::PowerLoss => Self {
                 faults: vec![Fault::PowerLossMany],
                 timing_ms: [20, 100, 200],
@@ -343,11 +361,13 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Members => {
                 let faults =
                     vec![Fault::Members, Fault::Members, Fault::Halves, Fault::IsolateLeader, Fault::Kill];
                 Self { faults, fault_interval_ns: 600 * MS, ..calm }
             }
+
             Profile::Snapshots => {
                 let faults = vec![Fault::Snapshot, Fault::Kill, Fault::KillMany];
                 Self {
@@ -359,6 +379,7 @@ impl Plan {
                     ..calm
                 }
             }
+
             Profile::Slots => Self {
                 groups: 3,
                 keys: 4,
@@ -369,13 +390,14 @@ impl Plan {
                     Fault::Transfer,
                     Fault::Snapshot,
                     Fault::Kill,
-                    // These prolong a cut-over, until the source's resolver finds it overdue.
+                    // These two faults prolong a cut-over, until the source's resolver finds it overdue.
                     Fault::SlowLink,
                     Fault::Pause,
                 ],
                 fault_interval_ns: 200 * MS,
                 ..calm
             },
+
             Profile::Namespaces => Self {
                 changes_namespaces: true,
                 nodes: if seed.0.is_multiple_of(2) { 5 } else { 3 },
@@ -401,6 +423,7 @@ impl Plan {
                 fault_duration_ns: 2500 * MS,
                 ..calm
             },
+
             Profile::Origin => Self {
                 has_origin: true,
                 groups: 3,
@@ -410,8 +433,9 @@ impl Plan {
                 fault_duration_ns: 600 * MS,
                 ..three
             },
-            // Other writes sync the log and other faults interfere with this rare one, so some seeds have
-            // neither.
+
+            // Other writes sync the log, and other faults interfere with the rare `LonelyLeader` fault. Some
+            // seeds therefore run with neither.
             Profile::SemiSync if self.txn_clients == 0 => Self {
                 durability: DurabilityMode::SemiSync,
                 faults: vec![Fault::LonelyLeader],
@@ -422,6 +446,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::SemiSync => {
                 // A permanently lost disk would be one more replica that forgets entries.
                 let generated = calm.faults.iter().copied().filter(|fault| *fault != Fault::Replace);
@@ -434,6 +459,7 @@ impl Plan {
                     ..calm
                 }
             }
+
             Profile::Blackout => Self {
                 durability: DurabilityMode::Blackout,
                 faults: vec![
@@ -454,6 +480,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Async => Self {
                 durability: DurabilityMode::Async,
                 faults: match self.faults.contains(&Fault::MoveSlots) {
@@ -467,6 +494,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Failover => Self {
                 faults: vec![Fault::IsolateLeader, Fault::RefuseLeader, Fault::Pause, Fault::Kill],
                 timing_ms: [20, 100, 200],
@@ -478,6 +506,7 @@ impl Plan {
                 fault_duration_ns: 4000 * MS,
                 ..three
             },
+
             Profile::Retries => Self {
                 faults: vec![Fault::LostReplies, Fault::LostReplies, Fault::LostReplies, Fault::MoveSlots],
                 timing_ms: [20, 100, 200],
@@ -490,6 +519,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Idempotency => Self {
                 has_idempotent_requests: true,
                 faults: vec![
@@ -518,6 +548,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Pipelines => Self {
                 faults: vec![
                     Fault::SlowLink,
@@ -536,6 +567,7 @@ impl Plan {
                 fault_duration_ns: 1000 * MS,
                 ..three
             },
+
             // A slow link delays a follower's entries and read index responses while the others commit
             // writes.
             Profile::FollowerReads => Self {
@@ -561,6 +593,7 @@ impl Plan {
                 fault_duration_ns: 1200 * MS,
                 ..three
             },
+
             Profile::Chunks => Self {
                 faults: vec![
                     Fault::MoveSlots,
@@ -586,6 +619,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Liveness => Self {
                 checks_majority_liveness: true,
                 faults: vec![Fault::Transfer, Fault::Kill, Fault::Pause, Fault::OneWay, Fault::Bridge],
@@ -598,6 +632,7 @@ impl Plan {
                 fault_interval_ns: 3000 * MS,
                 ..three
             },
+
             Profile::Outages => Self {
                 faults: vec![Fault::Outage],
                 groups: self.groups,
@@ -608,6 +643,7 @@ impl Plan {
                 fault_interval_ns: 1500 * MS,
                 ..three
             },
+
             Profile::Idle => Self {
                 faults: calm.faults.iter().copied().filter(|fault| *fault != Fault::MoveSlots).collect(),
                 clients: 3,
@@ -617,6 +653,7 @@ impl Plan {
                 pause_ns: 1500 * MS,
                 ..calm
             },
+
             Profile::Commits => Self {
                 checks_commits: true,
                 groups: 3,
@@ -641,6 +678,7 @@ impl Plan {
                 link,
                 ..three
             },
+
             Profile::Transactions => Self {
                 groups: 3,
                 clients: 2,

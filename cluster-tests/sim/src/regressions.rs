@@ -52,6 +52,7 @@ fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready()
     })?;
+
     let leader = sim.cluster.leader_of(GROUP).expect("every group has a leader");
     let machine = &sim.cluster.machines[&leader];
     machine.spawn(|node| async move {
@@ -70,6 +71,8 @@ fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
             tokio::task::yield_now().await;
         }
     });
+
+    // The seed decides whether the log's disk or the snapshot store fails.
     if sim.cluster.seed.0.is_multiple_of(2) {
         machine.disk.fault_at(0, DiskFault::Fail(ErrorKind::Other));
         let write = vec![("failing".to_owned(), Input::Set { value: "v".to_owned(), ttl_ms: None })];
@@ -79,6 +82,7 @@ fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
         machine
             .spawn(|node| async move { drop(node.snapshot(GROUP, Instant::now() + REQUEST_TIMEOUT).await) });
     }
+
     sim.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
 }
 

@@ -74,7 +74,8 @@ impl Simulation {
         if self.cluster.plan.large_value_clients > 0 {
             self.staged_chunks_max = self.staged_chunks_max.max(self.cluster.staged_chunks());
         }
-        // A digest after every entry would dominate a scenario, which compares the replicas at its end.
+        // Computing a digest after every entry would dominate the run time of a scenario. A scenario compares
+        // the replicas at its end instead.
         if self.cluster.plan.scenario.is_some() {
             return Ok(());
         }
@@ -124,7 +125,7 @@ impl Simulation {
     /// Runs [`Workload::check_final_state`] of each workload.
     pub(crate) fn check_final_states(&mut self, node: u64) -> Result<(), Violation> {
         for index in 0..self.workloads.len() {
-            // The workload leaves the list, because its check steps the simulation.
+            // Take the workload out of the list, because its check needs the whole simulation mutably.
             let mut workload = self.workloads.remove(index);
             let checked = workload.check_final_state(self, node);
             self.workloads.insert(index, workload);

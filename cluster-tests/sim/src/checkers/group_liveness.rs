@@ -28,6 +28,7 @@ const FAILS_WITHIN_NS: u64 = 100 * MS;
 /// survivor must stay ready, serve that group, and refuse the requests for the lost ones at once.
 pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     let Some(voters) = stable_voters(&sim.cluster) else { return Ok(()) };
+
     let mut random = sim.cluster.seed.stream("lost groups");
     let mut survivors = sim.cluster.numbers(Machine::is_running);
     survivors.shuffle(&mut random);
@@ -39,9 +40,10 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
         victims.extend(survivors.pop());
     }
     if random.random_bool(0.3) {
-        // The meta group usually fails with this one.
+        // Stopping one more node usually takes away the majority of the meta group too.
         victims.extend(survivors.pop());
     }
+
     let Some(node) = survivors.first().and_then(|node| sim.cluster.machines[node].node()) else {
         return Ok(());
     };
@@ -52,17 +54,20 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     if served.is_empty() {
         return Ok(());
     }
+
     sim.cluster.trace.event(format!("only {survivors:?} survive"));
     for machine in sim.cluster.machines.values_mut().filter(|machine| victims.contains(&machine.number)) {
         machine.crash(random.random_bool(0.5));
     }
     let before = process_starts(&sim.cluster);
     sim.pass(DOWN_AFTER_NS)?;
+
     match check_survivors(sim, &survivors, &served, &lost) {
         // A disk error that was injected earlier has stopped a survivor too.
         Err(violation) if violation.kind == KIND && process_starts(&sim.cluster) != before => {}
         checked => checked?,
     }
+
     for machine in sim.cluster.machines.values_mut() {
         machine.start();
     }
@@ -76,7 +81,8 @@ fn check_survivors(
     served: &[String],
     lost: &[String],
 ) -> Result<(), Violation> {
-    // A node that receives nothing from any peer cannot know whose fault that is.
+    // A node that receives nothing from any peer cannot know whether it or the others have failed, so it
+    // reports a different error.
     let expected = if survivors.len() > 1 { "has lost its quorum" } else { "cannot reach group" };
     let mut problems = Vec::new();
     for node in survivors {
@@ -84,6 +90,7 @@ fn check_survivors(
             problems.push(format!("node {node} is not ready: {check}"));
         }
     }
+
     for input in
         [Input::Get(Consistency::Linearizable), Input::Set { value: "survives".to_owned(), ttl_ms: None }]
     {
@@ -92,6 +99,7 @@ fn check_survivors(
                 problems.push(format!("{input:?} fails at node {node}: {}", result.error));
             }
         }
+
         let started_ns = sim.cluster.now_ns;
         for (node, result) in liveness::execute_at(sim, survivors, lost, &input)? {
             if !result.error.contains(expected) {
@@ -106,6 +114,7 @@ fn check_survivors(
             problems.push(format!("{input:?} waits {} ms for a lost group", waited_ns / MS));
         }
     }
+
     problems
         .first()
         .map_or(Ok(()), |problem| Err(Violation::new(KIND, format!("{problem}; {}", sim.cluster.describe()))))

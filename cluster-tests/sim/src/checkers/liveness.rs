@@ -64,12 +64,14 @@ pub(crate) fn check_deadline(sim: &mut Simulation, number: u64) -> Result<(), Vi
     if !sim.cluster.plan.faults.contains(&Fault::MoveSlots) {
         return Ok(());
     }
+
     let name = "moving";
     let write = Input::Set { value: "v".to_owned(), ttl_ms: Some(MOVING_TTL_MS) };
     let field = format!("{MOVING_HASH}.0");
     retry_until_ok(sim, number, &field, &write)?;
     retry_until_ok(sim, number, name, &write)?;
     let written_ns = sim.cluster.now_ns;
+
     let slot = request::key(name).slot();
     for to in 1..=sim.cluster.plan.groups {
         sim.pass(SECOND / 2)?;
@@ -91,6 +93,7 @@ pub(crate) fn check_deadline(sim: &mut Simulation, number: u64) -> Result<(), Vi
             ));
         }
     }
+
     let passed_ms = (sim.cluster.now_ns - written_ns) / MS;
     check_field_ttl(sim, number, passed_ms)?;
     retry_until_ok(sim, number, &field, &Input::Get(Consistency::Linearizable))?;
@@ -117,6 +120,7 @@ fn check_field_ttl(sim: &mut Simulation, number: u64, passed_ms: u64) -> Result<
     } else {
         return Ok(());
     }
+
     let mut reply = None;
     sim.until("the TTL of a hash field is read", WITHIN_NS, |_| match response.try_recv() {
         Ok(received) => {
@@ -125,9 +129,10 @@ fn check_field_ttl(sim: &mut Simulation, number: u64, passed_ms: u64) -> Result<
         }
         Err(error) => error == oneshot::error::TryRecvError::Closed,
     })?;
+
     let left_max_ms = (MOVING_TTL_MS + MOVED_LATE_MS_MAX).saturating_sub(passed_ms) as i64;
     match reply {
-        // -1 means that the field has lost its deadline.
+        // -1 means that the field has lost its expiry time.
         Some(FieldReply::Integer(left_ms)) if left_ms == -1 || left_ms > left_max_ms => {
             let detail =
                 format!("after {passed_ms} of {MOVING_TTL_MS} ms a hash field has {left_ms} ms left");

@@ -22,7 +22,7 @@ use crate::world::clock::{MS, SECOND};
 const KIND: &str = "majority-liveness";
 /// How long the cluster may take to adapt to the faults, in ns.
 const ADAPTED_WITHIN_NS: u64 = 10 * SECOND;
-/// The pause before each round of operations, in ns. It outlasts a lease, which steady writes would renew.
+/// The pause before each series of operations, in ns. It outlasts a lease, which steady writes would renew.
 const IDLE_NS: u64 = 1200 * MS;
 /// A leader must have been replaced if its round trip to a quorum exceeds this, in ns, and twice that of the
 /// majority.
@@ -35,7 +35,8 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     let majority = sim.nemesis.heal_only_a_majority(&mut sim.cluster, &voters);
     // An idle cluster is the harder case for heartbeats, and a busy one for leadership transfers.
     sim.cluster.clients_active = sim.cluster.plan.keys.is_multiple_of(2);
-    // A disk error that was injected earlier may still stop a process, which then gets the same time again.
+    // A disk error that was injected earlier may still stop a process. The check then starts again with the
+    // full time limit.
     loop {
         let before = process_starts(&sim.cluster);
         sim.pass(ADAPTED_WITHIN_NS)?;
@@ -104,7 +105,8 @@ fn check_progress(
         }
     }
     let cluster = &sim.cluster;
-    // A narrow link shows only when data is sent over it, so a leader may lose its role to that at any time.
+    // A narrow link is noticed only when data is sent over it, so a leader with such a link may lose its role
+    // at any time.
     let must_stay = |leader: Option<u64>| leader.is_none_or(|leader| !has_narrow_link(cluster, leader));
     if before.iter().zip(leaders(cluster)).any(|(&before, now)| before != now && must_stay(before)) {
         return Err(violation(cluster, format!("the leaders {before:?} have changed")));

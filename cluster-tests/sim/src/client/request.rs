@@ -69,11 +69,13 @@ pub(crate) fn command(name: &str, input: &Input) -> Command {
     if let Some((command, _)) = hash_fields::plan_write(name, input) {
         return command;
     }
+
     let key = key(name);
     let set = |key, value: &str, expiry, condition| {
         let value = Bytes::copy_from_slice(value.as_bytes());
         Command::Set(Set { key, value, content: Content::Text, expiry, condition })
     };
+
     match input {
         Input::Get(_) => unreachable!("a batch never mixes reads and writes"),
         Input::Set { value, ttl_ms } => set(key, value, expiry(*ttl_ms), Condition::None),
@@ -147,6 +149,7 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
             };
         }
     };
+
     let is_cas = matches!(input, Input::Cas { .. });
     let (output, deadline) = match ok.reply {
         Reply::Written(written) => {
@@ -175,6 +178,7 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
             return OperationResult::failed("unexpected reply type".to_owned());
         }
     };
+
     let output = Some(output);
     let time_ms = Some(ok.time_ms);
     OperationResult {

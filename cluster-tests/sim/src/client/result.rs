@@ -11,7 +11,7 @@ pub(crate) struct OperationResult {
     pub(crate) error: String,
     /// The staleness bound that a local read reported, in ms on the serving node's clock.
     pub(crate) age_ms: Option<u64>,
-    /// The key's deadline in the result, in ms of group time.
+    /// The key's expiry time in the result, in ms of group time.
     pub(crate) deadline: Option<u64>,
     /// Whether the application's near cache returned the result.
     pub(crate) is_from_near_cache: bool,

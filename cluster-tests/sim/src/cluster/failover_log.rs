@@ -101,6 +101,7 @@ impl Cluster {
             all.iter().all(|&other| other == node || (is_blocked(node, other) && is_blocked(other, node)))
         };
         let connected: Vec<u64> = all.iter().copied().filter(|&node| !is_isolated(node)).collect();
+
         let mut effects = BTreeSet::new();
         for (number, machine) in &self.machines {
             let is_serving = machine.is_running() && machine.node().is_some();
@@ -111,6 +112,7 @@ impl Cluster {
         for &from in &connected {
             effects.extend(connected.iter().filter_map(|&to| self.link_effect(from, to)));
         }
+
         if !self.failover.is_bootstrapped {
             self.failover.is_bootstrapped =
                 (0..=self.plan.groups).all(|group| self.leader_of(group).is_some());
@@ -118,6 +120,7 @@ impl Cluster {
         if !self.failover.is_bootstrapped {
             effects.insert(Effect::Delay);
         }
+
         self.failover.timeline.nodes.extend(all);
         self.failover.update(&effects, self.now_ns);
     }

@@ -69,6 +69,7 @@ impl Cluster {
         let network = SimNetwork::new(seed.stream("net"), trace.clone());
         network.heal(plan.link);
         network.add_distances(plan.nodes, plan.distance_max_ns, &mut seed.stream("distances"));
+
         let mut cluster = Self {
             now_ns: 0,
             network,
@@ -87,6 +88,7 @@ impl Cluster {
             stamp_ns: 0,
             plan,
         };
+
         for number in 1..=cluster.plan.nodes {
             cluster.add(number, dir, cluster.plan.nodes as usize);
         }
@@ -111,6 +113,7 @@ impl Cluster {
         let [heartbeat, election_min, election_max] = self.plan.timing_ms;
         let ip = [10, 0, 0, number as u8];
         let defaults = Config::default();
+
         Config {
             id: number,
             data_dir: dir.join(format!("node-{number}")),

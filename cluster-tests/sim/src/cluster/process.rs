@@ -44,12 +44,14 @@ impl Process {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
         runtime.block_on(async { machine.clock.start(Instant::now()) });
+
         let config = machine.config.clone();
         let (log, steps) = SharedLog::open_stepped(machine.log_disk(), wal_options(&config, machine.boot_id))
             .context("opening the log")?;
         let snapshots = SnapshotStore::open_simulated(&machine.snapshots).context("opening the snapshots")?;
         let parts =
             Parts { net: machine.net(), log: log.clone(), snapshots, free_bytes: machine.free_bytes() };
+
         let (sender, starting) = oneshot::channel();
         let http = config.http;
         runtime.spawn(async move {
@@ -60,6 +62,7 @@ impl Process {
             // The receiver is gone if the process was killed in the meantime.
             let _ = sender.send(started);
         });
+
         Ok(Self {
             node: None,
             redis: None,

@@ -23,8 +23,10 @@ impl Nemesis {
     ) -> BTreeSet<u64> {
         let mut all: Vec<u64> = cluster.machines.keys().copied().collect();
         all.shuffle(&mut self.random);
-        // A leader outside the majority is the harder case.
+        // Usually try to leave a leader out of the majority, because that is the harder case.
         let leader = self.some_leader(cluster).filter(|_| self.random.random_bool(0.7));
+
+        // Start with all nodes, and remove each one unless a voter set would lose its majority.
         let mut majority: BTreeSet<u64> = all.iter().copied().collect();
         for node in leader.into_iter().chain(all.iter().copied()) {
             majority.remove(&node);
@@ -32,6 +34,7 @@ impl Nemesis {
                 majority.insert(node);
             }
         }
+
         for undo in std::mem::take(&mut self.undo).into_values() {
             match undo {
                 Undo::Start(node)
@@ -47,6 +50,7 @@ impl Nemesis {
                 _ => self.postponed.push(undo),
             }
         }
+
         self.degrade_for_good(cluster, &all, &majority);
         cluster.trace.event(format!("only {majority:?} are healed"));
         majority
@@ -59,9 +63,11 @@ impl Nemesis {
             good.latency_ns = self.random.random_range(one_way_max_ns / 4..=one_way_max_ns);
             good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
         }
-        // In half of the runs, all links get the same fault. Independent faults rarely make a node slow or
-        // deaf.
+
+        // In half of the runs, all links get the same fault. Independent faults rarely make all links of one
+        // node slow, or cut all of its incoming links.
         let common = self.random.random_bool(0.5).then(|| self.lasting_fault(good));
+
         for (position, &one) in all.iter().enumerate() {
             for &other in &all[..position] {
                 let (inner, outer) = if majority.contains(&one) { (one, other) } else { (other, one) };

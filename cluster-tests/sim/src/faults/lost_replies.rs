@@ -63,6 +63,7 @@ impl Nemesis {
         let others = cluster.numbers(|machine| machine.number != sender);
         let refuses = Link { refuses: true, ..cluster.plan.link };
         self.degrade_links(cluster, links_of(&others, sender), refuses, ISOLATION_NS);
+
         let groups = cluster.plan.groups;
         match self.random.random_range(0..3) {
             0 => {

@@ -130,6 +130,7 @@ impl Nemesis {
 
     fn end(&mut self, undo: Undo, cluster: &mut Cluster) {
         cluster.trace.event(format!("{undo:?}"));
+
         if let Undo::CrashVoter { leader, voter, power_lost } = undo {
             return self.crash_voter(cluster, leader, voter, power_lost);
         }
@@ -143,6 +144,8 @@ impl Nemesis {
             }
             return;
         }
+
+        // The remaining cases each concern one node.
         let (Undo::Start(number)
         | Undo::Resume(number)
         | Undo::Reach(number)
@@ -155,6 +158,7 @@ impl Nemesis {
         if matches!(undo, Undo::Reach(_)) {
             return cluster.unreachable.retain(|other| *other != number);
         }
+
         let usual_sync_ns = cluster.plan.sync_ns;
         let Some(machine) = cluster.machines.get_mut(&number) else { return };
         match undo {
@@ -172,8 +176,10 @@ impl Nemesis {
         let up = cluster.numbers(|machine| machine.is_up());
         let Some(&number) = up.choose(&mut self.random) else { return };
         let duration_ns = self.random.random_range(0..=cluster.plan.fault_duration_ns);
+
         cluster.trace.event(format!("{fault:?} (node {number}, {} ms)", duration_ns / MS));
         cluster.failover.begin_fault(fault, cluster.now_ns, duration_ns);
+
         match fault {
             Fault::Kill => self.crash(cluster, &[number], false, duration_ns),
             Fault::PowerLoss => self.crash(cluster, &[number], true, duration_ns),
@@ -248,6 +254,7 @@ impl Nemesis {
                 Undo::FreeSpace(number)
             }
         };
+
         self.schedule(cluster, duration_ns, undo);
     }
 

@@ -15,6 +15,7 @@ impl Nemesis {
         all.shuffle(&mut self.random);
         let usual = cluster.plan.link;
         let cut = Link { cut: true, ..usual };
+
         let (links, link) = match fault {
             Fault::IsolateLeader => (links_of(&all, self.some_leader(cluster).unwrap_or(number)), cut),
             Fault::RefuseLeader => {
@@ -39,6 +40,7 @@ impl Nemesis {
                 (links_except(&all, |a, b| (a < border) == (b < border)), cut)
             }
         };
+
         self.degrade_links(cluster, links, link, duration_ns);
     }
 

@@ -91,6 +91,7 @@ impl ReplicaObserver {
         };
         known.closed = false;
         replica.closings = known.closings;
+
         let previous = known.previous.as_ref();
         // The digest is expensive, so compute it only when the applied entry changes.
         let moved = previous.is_none_or(|previous| previous.applied != replica.applied);
@@ -100,6 +101,7 @@ impl ReplicaObserver {
         if previous == Some(&replica) {
             return Ok(());
         }
+
         if replica.leads && group != 0 {
             let (leadership, _) = replica.vote;
             let newest = self.leaderships.entry(group).or_insert(leadership);
@@ -108,6 +110,7 @@ impl ReplicaObserver {
                 self.leader_changes.push(now_ns);
             }
         }
+
         if moved {
             replica.digest = machine.digest(group);
             replica.slots = machine.slots(group, &self.keys);
@@ -118,6 +121,7 @@ impl ReplicaObserver {
                 self.evictions.record(machine.evicted(group, first.index, last.index + 1));
             }
         }
+
         let result = self.invariants.observe(&replica);
         known.previous = Some(Replica { new_entries: Vec::new(), before_new: None, ..replica });
         result.map_err(|(kind, detail)| Violation::new(kind, detail))

@@ -40,6 +40,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let bug = quorate_primitives::mutants::current();
     let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
     let progress = trace.clone();
+
     let (running, finished) = mpsc::sync_channel::<()>(0);
     let simulate = move || {
         let _running = running;
@@ -49,6 +50,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     };
     let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(STACK_BYTES);
     let thread = thread.spawn(simulate).expect("spawn the simulation thread");
+
+    // Watch the simulation from this thread, and report it as stuck if its time stops advancing.
     let mut last_ns = None;
     while finished.recv_timeout(STUCK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
         let now_ns = progress.now_ns();
@@ -58,6 +61,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
             return Outcome::from_violation(seed, Violation::new("stuck", detail));
         }
     }
+
     thread.join().unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|&text| text.to_owned()));

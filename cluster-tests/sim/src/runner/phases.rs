@@ -22,9 +22,11 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     if let Some(scenario) = sim.cluster.plan.scenario {
         return run_scenario(sim, scenario).map(|()| Coverage::default());
     }
+
     transactions::check_entry_count(sim)?;
     replication_modes::configure(sim)?;
     let mut redis = RedisWorkload::start(sim)?;
+
     let until_ns = sim.cluster.now_ns + sim.cluster.plan.fault_phase_ns;
     while sim.cluster.now_ns < until_ns {
         sim.nemesis.tick(&mut sim.cluster);
@@ -33,6 +35,7 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
         }
         sim.tick()?;
     }
+
     majority_liveness::check(sim)?;
     sim.nemesis.heal(&mut sim.cluster);
     sim.cluster.trace.event("healed");
@@ -41,6 +44,7 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     if let Some(redis) = redis {
         redis.finish(sim)?;
     }
+
     let node = liveness::check(sim)?;
     sim.check_final_states(node)?;
     transactions::check_unlocked(sim)?;
@@ -49,10 +53,11 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     liveness::check_deadline(sim, node)?;
     group_liveness::check(sim)?;
     readiness::check_partial_partition(sim)?;
+
     history::check(&sim.cluster.history, &sim.cluster.plan)?;
     sim.check_histories()?;
-    // A bug that damages chunks also fails large writes. The history describes it better, so it is
-    // checked first.
+    // A bug that damages chunks also makes large writes fail. The history checks describe such a bug better,
+    // so they run before this check.
     transactions::check_transfers(sim)?;
     sim.cluster.failover.timeline.leader_changes = std::mem::take(&mut sim.observer.leader_changes);
     sim.cluster.failover.check()

@@ -76,6 +76,7 @@ impl Sweep {
         let left: Vec<u64> = self.seeds.clone().filter(|seed| !done.contains(seed)).collect();
         let started = Instant::now();
         let mut last_progress = Instant::now();
+
         let queue = Mutex::new(left.into_iter());
         let (sender, outcomes) = mpsc::channel();
         std::thread::scope(|scope| -> anyhow::Result<()> {
@@ -94,6 +95,7 @@ impl Sweep {
                 });
             }
             drop(sender);
+
             for outcome in outcomes {
                 let outcome = outcome?;
                 summary.real_s = started.elapsed().as_secs_f64();
@@ -105,6 +107,7 @@ impl Sweep {
             }
             Ok(())
         })?;
+
         summary.failed.sort_unstable();
         Ok(summary)
     }

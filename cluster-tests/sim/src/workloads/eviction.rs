@@ -2,8 +2,8 @@
 //! keys are evicted constantly.
 //!
 //! Eviction is correct if replicas are identical at equal log ids, every written key is present unless it was
-//! evicted, and the other clients' histories show no lost keys. The final check skips keys with a deadline,
-//! since expiry and loss look the same, and keys with a write of unknown outcome.
+//! evicted, and the other clients' histories show no lost keys. The final check skips keys with an expiry
+//! time, since expiry and loss look the same, and keys with a write of unknown outcome.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -86,9 +86,11 @@ impl Workload for EvictionWorkload {
         if !cluster.clients_active {
             return;
         }
+
         let now_ns = cluster.now_ns;
         let machines = cluster.reachable();
         let Some(machine) = machines.choose(&mut self.random).filter(|_| self.keys_max > 0) else { return };
+
         if now_ns >= self.next_change_ns {
             self.next_change_ns = now_ns + self.random.random_range(0..=2 * CHANGE_NS);
             let mut settings = NamespaceSettings {
@@ -106,6 +108,7 @@ impl Workload for EvictionWorkload {
                 settings.default_ttl_ms.map(|ms| ms.min(settings.ttl_max_ms.unwrap_or(ms)));
             machine.spawn(|node| async move { change(&node, &settings).await });
         }
+
         if now_ns >= self.next_ns {
             self.next_ns = now_ns + self.random.random_range(0..=self.pause_ns);
             let count = self.random.random_range(1..=BATCH_KEYS_MAX);
@@ -127,6 +130,7 @@ impl Workload for EvictionWorkload {
         let Some(number) = sim.cluster.numbers(|machine| machine.node().is_some()).first().copied() else {
             return Ok(());
         };
+
         let until_ns = sim.cluster.now_ns + READ_WITHIN_NS;
         let mut left: Vec<(Key, u64)> = expected;
         while !left.is_empty() {
@@ -139,6 +143,7 @@ impl Workload for EvictionWorkload {
                 }
             }
             left = unread;
+
             if !left.is_empty() && sim.cluster.now_ns >= until_ns {
                 let detail = format!(
                     "{} keys of the eviction workload could not be read; {}",

@@ -41,12 +41,14 @@ pub(super) fn read_keys(
     let read = |key| Read { key, consistency, max_staleness, part: part.clone() };
     let reads: Vec<Read> = keys.into_iter().map(read).collect();
     let count = reads.len();
+
     if let Some(machine) = sim.cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
-            // The receiver is still waiting.
+            // The send cannot fail while the caller is still waiting for the result.
             let _ = sender.send(node.read_many(reads, Instant::now() + READ_MAX).await);
         });
     }
+
     let mut found = None;
     sim.until("a workload's keys are read", 2 * READ_WITHIN_NS, |_| {
         match receiver.try_recv() {
@@ -56,6 +58,7 @@ pub(super) fn read_keys(
         }
         found.is_some()
     })?;
+
     let mut found = found.unwrap_or_default();
     let lost = || Err(Error::of_read(quorate_api::error::ErrorKind::Timeout, "no response"));
     found.resize_with(count, lost);

@@ -1,7 +1,7 @@
-//! What the clients do, and what each workload requires of its own results.
+//! The workloads: the requests that clients send, and the checks of their results.
 //!
 //! A workload implements [`Workload`] and has a line in [`all`]. Only the [`redis`] clients are driven by the
-//! runner instead, because they run and check whole rounds before the first fault.
+//! runner instead, because they run and check whole test rounds before the first fault.
 
 mod eviction;
 mod final_read;

@@ -204,7 +204,7 @@ impl Namespace {
             _ if self.deleted.contains(key) => StatusCode::NOT_FOUND,
             _ => StatusCode::OK,
         };
-        // The faults explain a failure. Other checks cover the availability.
+        // A server error or a 429 can be caused by the injected faults. Other checks cover availability.
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
             return Ok(());
         }

@@ -95,6 +95,7 @@ impl Workload for OriginWorkload {
         if !cluster.clients_active {
             return;
         }
+
         let now_ns = cluster.now_ns;
         let machines = cluster.reachable();
         let Some(machine) = machines.choose(&mut self.random).filter(|_| self.is_enabled) else { return };
@@ -102,6 +103,7 @@ impl Workload for OriginWorkload {
             return;
         }
         self.next_ns = now_ns + self.random.random_range(0..=self.pause_ns);
+
         let shared = self.shared.clone();
         let index = self.random.random_range(0..FETCHED.len());
         let duration = Duration::from_millis(self.random.random_range(0..=2 * LEASE_MS));
@@ -140,6 +142,7 @@ impl Workload for OriginWorkload {
         if !self.is_enabled {
             return Ok(());
         }
+
         let shared = self.shared.clone();
         sim.until("the counter and the log are read", FINAL_READ_TIMEOUT_NS, |cluster| {
             if shared.lock().found.is_none()
@@ -150,10 +153,12 @@ impl Workload for OriginWorkload {
             }
             shared.lock().found.is_some()
         })?;
+
         let mut shared = shared.lock();
         if let Some(violation) = shared.violation.take() {
             return Err(Violation::new("origin", violation));
         }
+
         let (counted, fences) = shared.found.take().unwrap_or_default();
         if !fences.is_sorted() {
             return Err(Violation::new(
@@ -161,6 +166,7 @@ impl Workload for OriginWorkload {
                 format!("a write with a stale fencing token was applied: {fences:?}"),
             ));
         }
+
         let sent = shared.acknowledged.len() as u64;
         let acknowledged = shared.acknowledged.iter().filter(|one| **one).count() as u64;
         if counted < acknowledged || counted > sent && !idempotency_records_expired(&sim.cluster) {
@@ -199,6 +205,7 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
     let refresh = Duration::ZERO;
     let request = FillOptions { lease_ttl: within, wait_until: Instant::now() + within, refresh };
     let found = node.fill_leases().read_or_fill(read(name), request, Instant::now() + REQUEST_TIMEOUT).await;
+
     match found {
         Ok((found, _)) if found.entry.is_some() => {
             let value = found.entry.and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok());

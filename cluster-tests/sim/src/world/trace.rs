@@ -76,7 +76,7 @@ impl Trace {
         inner.bytes(text.as_bytes());
         let now = inner.now_ns;
         if let Some(out) = inner.out.as_mut() {
-            // A closed pipe does not end the run.
+            // Ignore write errors, so that a closed pipe does not end the run.
             let _ = writeln!(out, "{:>6}.{:06} {text}", now / 1_000_000_000, now / 1000 % 1_000_000);
         }
     }

@@ -82,8 +82,9 @@ impl FinalState {
 
 /// Checks all requests. Returns a description of the first violation.
 pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(), String> {
-    // A group that resumes from an outage with a wall clock that is ahead loses its records early. A request
-    // without a stated time then cannot be told from a new one, which is a documented limitation.
+    // A group that resumes from an outage with a wall clock that is ahead loses its records early. It then
+    // cannot distinguish the retry of a request without a stated time from a new request. That is a
+    // documented limitation.
     let mut earliest_ms = state.latest_ms;
     for write in requests.iter().flat_map(|request| &request.writes) {
         earliest_ms = write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms));

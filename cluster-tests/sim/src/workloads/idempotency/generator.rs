@@ -91,7 +91,7 @@ pub(super) fn fenced_log() -> Key {
 
 /// Returns a transaction on several keys. It may depend on a flag, and may have a second branch.
 fn transaction(random: &mut StdRng, flag: Key, number: usize) -> Command {
-    // The first key decides which group has the record.
+    // The first key decides which group stores the idempotency record.
     let mut then = vec![increment(number, 0), increment(number, 1), append(log(random), number, 0)];
     then.shuffle(random);
 

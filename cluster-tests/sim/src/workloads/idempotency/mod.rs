@@ -38,7 +38,7 @@ const COPIES_MAX: u64 = 5;
 const STALL_MARGIN_MS_MAX: u64 = 1000;
 /// The longest time from the end of one pause of a coordinator until the next may be planned, in ns.
 const PAUSE_INTERVAL_NS_MAX: u64 = 3 * SECOND;
-/// About how many rounds of replication a coordinator needs for a transaction, with its reads.
+/// About how many replication round trips a coordinator needs for a transaction, including its reads.
 const COMMIT_ROUNDS: u64 = 5;
 /// How long a node of the healed cluster may refuse new requests, in ns.
 const ACCEPTS_WITHIN_NS: u64 = 10 * SECOND;
@@ -84,7 +84,8 @@ impl IdempotencyWorkload {
         let request = generator::request(&mut self.random, &self.requests);
         let validity_ns = request.validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;
 
-        // Copies race with the first one, find its record, or arrive when that is about to expire or is gone.
+        // Copies of a request race with the original, find its idempotency record, or arrive when that record
+        // is about to expire or is gone.
         self.delayed.entry(now_ns).or_default().push(request.number);
         for _ in 1..self.random.random_range(2..=COPIES_MAX) {
             let delay_ns_max = [10 * MS, validity_ns, 2 * validity_ns][self.random.random_range(0..3)];

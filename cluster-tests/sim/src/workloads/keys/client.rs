@@ -114,6 +114,7 @@ impl Client {
         if results.iter().any(|one| one.outcome == Outcome::Unknown) {
             self.process += operation_generator::PROCESSES_STEP;
         }
+
         let id = self.id;
         let node = waiting.node;
         let call_ns = waiting.called_ns;
@@ -140,6 +141,7 @@ impl Client {
                 ..Operation::default()
             }
         };
+
         let completed: Vec<_> = waiting.operations.into_iter().zip(results).map(operation).collect();
         for one in &completed {
             self.generator.observe(one);
@@ -185,7 +187,7 @@ impl Client {
 /// The prefix of the error from [`expired_value_error`].
 pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its deadline";
 
-/// Checks that a read does not return a value whose deadline is at or before the reported group time.
+/// Checks that a read does not return a value whose expiry time is at or before the reported group time.
 fn expired_value_error(one: &OperationResult) -> Option<String> {
     let deadline = one.deadline?;
     let time_ms = one.time_ms?;

@@ -46,6 +46,7 @@ impl KeyWorkload {
             if completed.is_empty() {
                 continue;
             }
+
             let return_ns = cluster.stamp();
             for mut operation in completed {
                 operation.return_ns = return_ns;
@@ -64,6 +65,7 @@ impl KeyWorkload {
                         _ => format!("{description} on {}: {}", operation.key, operation.error),
                     },
                 });
+
                 cluster.trace.event(description);
                 cluster.history.push(operation);
             }

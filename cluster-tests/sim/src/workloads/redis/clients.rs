@@ -1,4 +1,5 @@
-//! The clients whose calls make up the history of a round, and the one that keeps the cache full.
+//! The clients whose calls make up the history of a test round (see the parent module), and the client that
+//! keeps the cache full.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use crate::workloads::transactions::take_backup;
 const FILLS: usize = 4;
 /// The number of keys that fill the cache.
 const FILLERS: usize = 36;
-/// The size of each, in bytes.
+/// The size of each key that fills the cache, in bytes.
 pub(super) const FILLER_BYTES: usize = 2 << 10;
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -148,6 +149,7 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
         (state.stamp(), state.active.clone())
     };
     let entries = take_backup(&server.node, BACKUP_TIMEOUT).await?;
+
     let mut state = shared.lock();
     let returned = state.stamp();
     for round in rounds {
@@ -159,6 +161,7 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
             None if LISTS.contains(&id) => Value::Array(Vec::new()),
             None => Value::Null,
         };
+
         let reply = Value::Array((0..KEYS).map(value).collect());
         state.trace.event(format!("round {round} backup: {called}..{returned} {reply}"));
         state.rounds[round].backups.push(Call {

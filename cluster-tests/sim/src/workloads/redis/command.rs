@@ -1,4 +1,5 @@
-//! The commands of the Redis workloads, and their arguments on the wire.
+//! The commands of the Redis workloads, and their arguments on the wire. A *round* in this file is a test
+//! round: a few pipelines on keys that no other round uses.
 
 use std::ops::Range;
 
@@ -16,7 +17,8 @@ pub(super) const CHANNEL: &str = "news";
 /// A TTL that outlasts a round, in ms.
 pub(super) const LONG_TTL_MS: u64 = 60_000;
 
-/// Returns the name of a key. With three groups, each starts with one string and one list of every round.
+/// Returns the name of a key. With three groups, each group initially has one string and one list of every
+/// round.
 pub(super) fn key_name(round: usize, key: KeyId) -> String {
     let kind = if STRINGS.contains(&key) { "string" } else { "list" };
     format!("{kind}:{round}:{{{}}}", ["a", "b", "c"][key % 3])
@@ -38,8 +40,8 @@ pub(super) enum Command {
     Del(Vec<KeyId>),
     /// Stores a value with the round's tag.
     SetTagged(KeyId, String),
-    /// Invalidates the round's tag. That is not atomic across groups, so a history has this once for each
-    /// key.
+    /// Invalidates the round's tag. An invalidation is not atomic across groups, so the history contains this
+    /// command once for each key.
     Invalidate(KeyId),
     /// Caches the absence of a key.
     Absent(KeyId),
@@ -109,6 +111,7 @@ impl Command {
         let pairs = |keys: &[KeyId], value: &str| {
             keys.iter().map(|key| format!("{} {value}", name(key))).collect::<Vec<_>>().join(" ")
         };
+
         let line = match self {
             Self::Get(key) => format!("GET {}", name(key)),
             Self::MGet(keys) => format!("MGET {}", names(keys)),
@@ -141,6 +144,7 @@ impl Command {
             }
             Self::Script { calls, is_read_only } => return vec![eval(calls, *is_read_only, round)],
         };
+
         vec![words(&line)]
     }
 }

@@ -67,7 +67,8 @@ impl LocalCopy {
         Self { kind, contents: Arc::default() }
     }
 
-    /// Describes how the copy differs from the `stored` values of a round. A cache must have loaded them all.
+    /// Describes how the copy differs from the `stored` values of a test round. A cache must have loaded all
+    /// of them.
     pub(super) fn difference(&self, round: usize, stored: &[Value]) -> Option<String> {
         let contents = self.contents.lock();
         let keys = if matches!(self.kind, Kind::Tracking | Kind::Broadcast) { 0..KEYS } else { STRINGS };
@@ -100,6 +101,7 @@ impl LocalCopy {
     async fn track(&self, server: &Server, shared: &Shared, enable: &str, mut random: StdRng) -> Option<()> {
         let mut connection = Connection::open(server).await?;
         let Value::Simple(_) = connection.request(enable).await? else { return None };
+
         loop {
             let Some(&(round, key)) = self.missing(shared).choose(&mut random) else {
                 if let Ok(push) = timeout(READ_INTERVAL, connection.receive()).await {
@@ -107,6 +109,7 @@ impl LocalCopy {
                 }
                 continue;
             };
+
             let command = match random.random_range(0..10) {
                 0 => Command::Exec(vec![Command::read(key)]),
                 1 => Command::Script { calls: vec![Command::read(key)], is_read_only: true },
@@ -114,6 +117,7 @@ impl LocalCopy {
             };
             let requests = command.requests(round);
             connection.send(&encode(&requests)).await?;
+
             let mut replies = Vec::new();
             let name = key_name(round, key);
             while replies.len() < requests.len() {
@@ -123,6 +127,7 @@ impl LocalCopy {
                     reply => replies.push(reply),
                 }
             }
+
             let reply = replies.pop()?;
             let value = if command.nested().is_empty() { reply } else { elements(&reply)[0].clone() };
             shared.lock().trace.event(format!(
@@ -174,6 +179,7 @@ impl LocalCopy {
         let after = self.contents.lock().cursor.clone();
         let mut changes =
             client.changes(WatchOptions { prefix: PREFIX.to_owned(), after, ..WatchOptions::default() });
+
         loop {
             let event = changes.next().await.ok()?;
             shared.lock().trace.event(format!("change feed at node {}: {event:?}", server.node.id()));
@@ -196,6 +202,7 @@ impl LocalCopy {
                     }
                 }
             }
+
             self.contents.lock().cursor = changes.cursor().map(str::to_owned);
         }
     }

@@ -1,5 +1,5 @@
-//! The history of one round, and the search for an order in which one Redis would have given the same
-//! replies.
+//! The history of one test round (see the parent module), and the search for an order in which a single Redis
+//! server would have given the same replies.
 //!
 //! The search is that of Wing and Gong, with Lowe's memoisation, over all keys of the round at once. The
 //! order must respect real time, and the order in which each connection sent its commands.
@@ -14,8 +14,8 @@ use super::command::{Command, STRINGS};
 use super::model::{Rules, Store, elements};
 use crate::outcome::Violation;
 
-/// The number of states after which the search gives up. That is a violation, so that no round goes
-/// unchecked.
+/// The number of states after which the search is aborted. An aborted search counts as a violation, so that
+/// no round goes unchecked.
 const STATES_MAX: usize = 2_000_000;
 /// The codes of the errors that faults may cause.
 const FAULT_ERRORS: [&str; 6] = ["LOADING", "TRYAGAIN", "CLUSTERDOWN", "BUSY", "UNKNOWN", "OOM"];
@@ -107,6 +107,7 @@ impl History {
                     _ => ordered.push(call.clone()),
                 }
             }
+
             sequences.push(ordered);
         }
         sequences
@@ -144,8 +145,8 @@ impl State {
         candidates
     }
 
-    /// Returns the states that can follow, with the most likely one last. No call can precede one that
-    /// returned before it began, which `candidates` have been filtered for.
+    /// Returns the states that can follow, with the most likely one last. The caller must have removed from
+    /// `candidates` every call that began after another candidate had returned.
     fn successors(&self, candidates: &[Candidate], rules: Rules) -> Vec<Self> {
         let removals = self.store.after_a_removal(rules).into_iter();
         let mut states: Vec<Self> = removals.map(|store| Self { done: self.done.clone(), store }).collect();
@@ -153,7 +154,7 @@ impl State {
             if let Some(store) = self.store.step(sequence, &call.command, call.reply.as_ref(), rules) {
                 let mut done = self.done.clone();
                 done[sequence] = position + 1;
-                // Ordering a read as early as it fits rules out no other order.
+                // A read changes nothing, so ordering it as early as it fits rules out no other order.
                 if call.command.changes_nothing() {
                     return vec![Self { done, store }];
                 }
@@ -166,8 +167,9 @@ impl State {
 
 /// The states that the search has reached.
 ///
-/// If two states differ only in that one has used up more calls without a reply, the other can do all that it
-/// can. Unless the search skips such states, it tries every subset of those calls.
+/// If two states differ only in that one has consumed more calls without a reply, the other state allows
+/// every continuation that it allows. The search must skip such a state, or it would try every subset of
+/// those calls.
 struct Visited {
     /// The number of calls with a reply in each sequence. They precede the others.
     replied: Vec<usize>,
@@ -204,6 +206,7 @@ fn search(sequences: &[Vec<Call>], rules: Rules) -> anyhow::Result<()> {
     let mut furthest_return = 0;
     let mut pending = vec![start];
     let mut visited = Visited::new(sequences);
+
     while let Some(state) = pending.pop() {
         if !visited.insert(&state) {
             continue;
@@ -211,19 +214,24 @@ fn search(sequences: &[Vec<Call>], rules: Rules) -> anyhow::Result<()> {
         if visited.count > STATES_MAX {
             bail!("undecided after {STATES_MAX} states");
         }
+
         let mut candidates = state.candidates(sequences);
         let first_return = candidates.iter().map(|next| next.call.returned).min().unwrap_or(u64::MAX);
         if first_return == u64::MAX {
             return Ok(());
         }
+
+        // A call can be next only if it began before the first of the remaining calls returned.
         candidates.retain(|next| next.call.called < first_return);
         candidates.sort_by_key(|next| std::cmp::Reverse((next.call.returned, next.call.called)));
         pending.extend(state.successors(&candidates, rules));
+
         if first_return > furthest_return {
             furthest = state;
             furthest_return = first_return;
         }
     }
+
     let mut candidates = furthest.candidates(sequences);
     candidates.retain(|next| next.call.called < furthest_return);
     candidates.sort_by_key(|next| next.call.returned);

@@ -7,7 +7,7 @@ use quorate_test_resp::Value;
 
 use super::command::{Command, KEYS, KeyId, STRINGS, key_name};
 
-/// What the conditions of a round allow.
+/// The deviations from a healthy server that are allowed in a test round.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rules {
     pub(super) round: usize,
@@ -61,8 +61,8 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Returns the state after a command, or `None` if it cannot have this reply. Without a reply, any is
-    /// accepted.
+    /// Returns the state after a command, or `None` if the command cannot have this reply. If the reply was
+    /// lost, any result is accepted.
     pub(super) fn step(
         &self,
         connection: usize,
@@ -114,14 +114,15 @@ impl Store {
         self
     }
 
-    /// Executes a command and returns its reply. What the server is free to choose is taken from the `actual`
-    /// reply.
+    /// Executes a command and returns its reply. Where the server is free to choose, as with a fill token,
+    /// the model copies its choice from the `actual` reply.
     fn apply(&mut self, command: &Command, actual: Option<&Value>, round: usize) -> Value {
-        // A command that is refused inside `EXEC` has no effect, and the others of its transaction have
-        // theirs.
+        // A command that is refused inside `EXEC` has no effect, but the other commands of the transaction
+        // are still applied.
         if let Some(refusal @ Value::Error(_)) = actual {
             return refusal.clone();
         }
+
         let entries = &mut self.entries;
         match command {
             Command::Get(key) => return bulk_or_null(&entries[*key].string),
@@ -173,6 +174,7 @@ impl Store {
                 }
                 _ => return Value::Null,
             },
+
             Command::Range(key) => return Value::Array(entries[*key].list.iter().map(bulk).collect()),
             Command::Push(key, element) => {
                 entries[*key].list.push_back(element.clone());
@@ -192,6 +194,7 @@ impl Store {
                 }
                 return Value::Null;
             }
+
             Command::Publish(_) => return actual.cloned().unwrap_or(Value::Null),
             Command::Watch(_) => {}
             Command::Exec(calls) | Command::Script { calls, .. } => {
@@ -201,6 +204,7 @@ impl Store {
                 );
             }
         }
+
         Value::Simple("OK".to_owned())
     }
 }

@@ -162,6 +162,7 @@ impl TxnClient {
         if self.pipelining.random_ratio(self.pipeline_percent, 100) {
             return TxnCall::Pipeline(self.pipeline(now_ns));
         }
+
         let mut keys = self.shuffled_lists(now_ns);
         keys.truncate(self.random.random_range(1..=LISTS_MAX));
         let seen = std::mem::take(&mut self.seen);
@@ -169,6 +170,7 @@ impl TxnClient {
             let delay = Duration::from_millis(self.random.random_range(0..=RECOVERY_DELAY_MS_MAX));
             return TxnCall::Delegated(self.operations(keys), delay);
         }
+
         if !seen.is_empty() && self.random.random_bool(0.6) {
             let operations = self.operations(keys);
             return match self.latching.random_range(0..6) {
@@ -177,6 +179,7 @@ impl TxnClient {
                 _ => TxnCall::Commit(seen, operations),
             };
         }
+
         match self.random.random_range(0..10) {
             0..3 => {
                 let is_lease = self.random.random();

@@ -29,7 +29,7 @@ pub(crate) fn check_contention(sim: &mut Simulation) -> Result<(), Violation> {
         return Ok(());
     }
     contend(sim, false)?;
-    // Transactions with conditions share no round, so they compete for the locks.
+    // Transactions with conditions do not share a commit round, so they compete for the locks.
     contend(sim, true)
 }
 
@@ -39,6 +39,7 @@ fn contend(sim: &mut Simulation, has_conditions: bool) -> Result<(), Violation> 
     let has_read = Arc::new(AtomicBool::new(false));
     let results = Arc::new(Mutex::new(Vec::new()));
     let nodes = sim.cluster.numbers(|machine| machine.node().is_some());
+
     for number in nodes.iter().cycle().take(WRITERS) {
         let keys = names.iter().map(|name| key(name)).collect();
         let has_read = has_read.clone();
@@ -49,6 +50,7 @@ fn contend(sim: &mut Simulation, has_conditions: bool) -> Result<(), Violation> 
         });
     }
     sim.pass(WARM_UP_NS)?;
+
     // Only a read of several keys must wait for the transactions that begin after it.
     let reads = [names[0].clone(), format!("{}-idle", names[0])];
     let reads = reads.iter().map(|name| read(name, &Input::Get(Consistency::Linearizable))).collect();
@@ -58,6 +60,7 @@ fn contend(sim: &mut Simulation, has_conditions: bool) -> Result<(), Violation> 
         has_read.store(true, Ordering::Relaxed);
         read_results.lock().push(found.into_iter().try_for_each(|found| found.map(drop)));
     });
+
     sim.until("requests for busy keys end", 20 * SECOND, |_| results.lock().len() > WRITERS)?;
     let results = std::mem::take(&mut *results.lock());
     results

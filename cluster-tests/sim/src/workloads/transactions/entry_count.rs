@@ -20,16 +20,19 @@ use crate::world::clock::SECOND;
 const COMMITS: u64 = 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Must run before the first fault.
+/// Checks that a commit writes at most one log entry per group, plus one. Must run before the first fault.
 pub(crate) fn check_entry_count(sim: &mut Simulation) -> Result<(), Violation> {
     if !sim.cluster.plan.checks_commits {
         return Ok(());
     }
+
     sim.cluster.clients_active = false;
     sim.wait_for("the cluster is idle", 30 * SECOND, |sim| sim.is_quiet() && sim.cluster.all_ready())?;
+
     let lists = ListNames::new(&sim.cluster.plan);
     let appends = lists.at(0).map(|list| command(&(format!("{list}-counted"), Some(0))));
     let txn = Txn::new(Vec::new(), appends.collect());
+
     let before = log_entries(&sim.cluster);
     let (sender, mut receiver) = oneshot::channel();
     sim.cluster.machines[&1].spawn(|node| async move {
@@ -41,6 +44,7 @@ pub(crate) fn check_entry_count(sim: &mut Simulation) -> Result<(), Violation> {
         result.is_some()
     })?;
     sim.cluster.clients_active = true;
+
     let count = log_entries(&sim.cluster) - before;
     let groups = u64::from(sim.cluster.plan.groups);
     sim.cluster.trace.event(format!("{count} entries for {COMMITS} commits"));

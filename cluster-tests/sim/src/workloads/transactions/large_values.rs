@@ -123,7 +123,7 @@ async fn read_copy(
         Some(rejection) => return Err((Outcome::Fail, rejection.to_string())),
     }
     let elements = read_list(node, renamed, is_string(list), deadline).await;
-    // This only keeps the groups small, so a failure is harmless.
+    // The deletion only keeps the groups small, so its failure is harmless.
     let delete = Command::Delete(Delete { key: key(renamed), condition: Condition::None });
     let _ = node.write(delete, deadline).await;
     elements

@@ -30,7 +30,7 @@ impl ListNames {
             let is_in_group = |tag: &String| table.group_of(key(tag).slot()) == group;
             (0_u64..).map(|nth| format!("txn-{number}-{nth}")).find(is_in_group).unwrap_or_default()
         };
-        // One more than there are keys of other kinds, since one list alone needs no transaction.
+        // Use one list more than the plan has keys, because a single list would need no transaction.
         Self { tags: (0..=plan.keys).map(tag).collect() }
     }
 

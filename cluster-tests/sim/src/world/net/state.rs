@@ -131,6 +131,7 @@ impl State {
         if link.cut || self.powered_off.contains(&to) {
             return;
         }
+
         let mut unwanted = false;
         while let Some(segment) = pipes[side].arrived(self.now_ns, link.packet_bytes_max) {
             self.trace.add(connection * 2 + side as u64);
@@ -142,6 +143,7 @@ impl State {
             unwanted |= pipes[side].reader_gone && matches!(segment, Segment::Bytes(_));
             pipes[side].receive(segment);
         }
+
         if !self.links.get(to, from).cut {
             pipes[side].acknowledge();
         }

@@ -1,4 +1,5 @@
-//! What cross-group writes cost in a healthy cluster, and what they cost the other requests for their keys.
+//! Measures the cost of cross-group writes in a healthy cluster, and their effect on other requests for the
+//! same keys.
 
 use std::time::Duration;
 
@@ -12,14 +13,15 @@ use crate::client::request::key;
 use crate::workloads::transactions::{log_entries, take_backup};
 use crate::world::clock::MS;
 
-/// How long a load is measured, in ns. That is about ten rounds.
+/// How long a load is measured, in ns. That is about ten commit rounds.
 const MEASURE_NS: u64 = 80 * MS;
 const RARE_KEYS: u64 = 1_000_000;
 const KEYS_PER_REQUEST: usize = 10;
 const MANY_CLIENTS: u64 = 768;
-/// A request that waits this long has let dozens of rounds pass.
+/// A request counts as starved after this time, in which dozens of commit rounds complete.
 const STARVED_AFTER: Duration = Duration::from_millis(500);
-/// With such syncs, a round holds its keys for longer than a precheck usually tolerates, in ns.
+/// The duration of a slow disk sync, in ns. With such syncs, a commit round locks its keys for longer than a
+/// precheck usually tolerates.
 const SLOW_SYNC_NS: u64 = 80 * MS;
 
 /// What a load has achieved, and what that took.
@@ -121,8 +123,8 @@ pub(super) fn full_namespace(bench: &mut Bench) -> Result {
     precheck_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
 }
 
-/// Regression test: the precheck took the locks of a slow previous round for lasting ones, and so never
-/// ended.
+/// Regression test: the precheck mistook the locks of a slow previous commit round for lasting ones, and so
+/// never ended.
 fn precheck_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     for node in bench.nodes() {
         bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);
@@ -130,7 +132,8 @@ fn precheck_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     bench.request(1, refused)?;
     let load = bench.start_load(&bench.nodes(), 12, Pace::Busy, |random| mset(&random_keys(random, 6, 60)));
     bench.sim.pass(12 * SLOW_SYNC_NS)?;
-    // A request waits for the round in progress and for its own. Each may have to wait for one other sync.
+    // A request waits for the commit round in progress and for its own. Each of them may have to wait for one
+    // other disk sync.
     bench.finish("slow rounds after a refusal", load, Duration::from_nanos(5 * SLOW_SYNC_NS)).map(drop)
 }
 
@@ -138,7 +141,7 @@ pub(super) fn round_trips(bench: &mut Bench) -> Result {
     warm_up(bench)?;
     for node in bench.nodes() {
         let request = bench.request(node, mset(&bench.key_per_group(&format!("node-{node}"))))?;
-        // Three round trips are six delays, so a seventh message would reach the limit.
+        // Three round trips take six times the link latency, so a seventh message would reach the limit.
         let limit = Duration::from_nanos(7 * bench.sim.cluster.plan.link.latency_ns);
         bench.require_success(&format!("MSET at node {node}"), &[request], limit);
     }
@@ -164,7 +167,7 @@ pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
     for (what, commands) in kinds {
         run_between_rounds(bench, what, &commands)?;
     }
-    // The rounds rightly abort a transaction that watches their keys, but not one that only writes them.
+    // A commit round may abort a transaction that watches its keys, but not one that only writes them.
     let watching = run_between_rounds(bench, "WATCH of an idle key", &watch("idle"))?;
     let aborted = watching.iter().filter(|request| request.replies.last() == Some(&Value::Null)).count();
     bench.require(aborted == 0, format!("WATCH of an idle key: {aborted} aborts"));
@@ -172,7 +175,8 @@ pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
     bench.finish("the rounds", rounds, STARVED_AFTER).map(drop)
 }
 
-/// Sends a request to one node after another. Concurrent ones could use each other's gaps between the rounds.
+/// Sends a request to one node after another. Concurrent requests could succeed only because another one has
+/// opened a gap between two commit rounds.
 fn run_between_rounds(bench: &mut Bench, what: &str, commands: &[String]) -> Result<Vec<Completed>> {
     let before = Prepares::of(&bench.sim.cluster);
     let mut requests = Vec::new();

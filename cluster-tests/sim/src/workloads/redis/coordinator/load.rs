@@ -15,9 +15,11 @@ use crate::workloads::redis::command::words;
 use crate::workloads::redis::connection::{Connection, encode};
 use crate::world::clock::MS;
 
-/// Busy clients start within this time, in ns. Otherwise all would share one round, and leave a gap after it.
+/// The starts of busy clients are spread over this time, in ns. Otherwise all of them would share one commit
+/// round, and leave a gap after it.
 const START_SPREAD_NS: u64 = 12 * MS;
-/// Increments its first and its last key. It has no spaces, because they separate the arguments.
+/// A script that increments its first and its last key. It has no spaces, because spaces separate the
+/// arguments of a command.
 pub(super) const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[#KEYS]))";
 
 /// Returns the commands of a client's next request.
@@ -95,12 +97,14 @@ impl Bench<'_> {
             Pace::Every(interval_ns) => interval_ns,
         };
         let seed = self.sim.cluster.seed.split("load", self.now_ns());
+
         for (client, &node) in (0..clients).zip(nodes.iter().cycle()) {
             let state = load.0.clone();
             let generate = generate.clone();
             let trace = self.sim.cluster.trace.clone();
             let mut random = seed.split("client", client).stream("requests");
             let mut due_ns = self.now_ns() + spread_ns * client / clients;
+
             drop(self.spawn(node, |server| async move {
                 let mut connection = Connection::open(&server).await.expect("the server accepts the client");
                 while !state.lock().is_stopped {
@@ -108,6 +112,7 @@ impl Bench<'_> {
                         sleep(Duration::from_nanos(due_ns - trace.now_ns())).await;
                         continue;
                     }
+
                     let replies = exchange(&mut connection, &generate(&mut random)).await;
                     let replies = replies.expect("the server keeps the connection open");
                     let latency_ns = trace.now_ns() - due_ns;
@@ -119,6 +124,7 @@ impl Bench<'_> {
                 }
             }));
         }
+
         load
     }
 

@@ -1,6 +1,8 @@
-//! Scenarios that measure the coordinator of cross-group writes (`docs/design/transactions.md`).
+//! Scenarios that measure the coordinator of cross-group writes (`docs/design/transactions.md`). It commits
+//! the unconditional writes of many clients in one transaction, which is called a *commit round*.
 //!
-//! Computation takes no simulated time, so they detect waiting and repeated work, but not a busy CPU.
+//! Computation takes no simulated time, so the scenarios detect waiting and repeated work, but not a busy
+//! CPU.
 
 mod contention;
 mod load;
@@ -28,7 +30,7 @@ const WITHIN_NS: u64 = 15 * SECOND;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The usual number of connections.
 const CLIENTS: u64 = 48;
-/// With so few keys, any two rounds have one in common.
+/// The size of a keyspace that is so small that any two commit rounds have a key in common.
 const POPULAR_KEYS: u64 = 1000;
 
 type Result<T = ()> = std::result::Result<T, Violation>;
@@ -134,7 +136,7 @@ impl Bench<'_> {
         result.map_err(|error| Violation::new("coordinator", format!("{what}: {error:#}")))
     }
 
-    /// Returns the node that runs the rounds, in the view of the first running node.
+    /// Returns the node that runs the commit rounds, in the view of the first running node.
     fn coordinator(&mut self) -> Result<u64> {
         let task = self.spawn(self.nodes()[0], |server| async move {
             Ok(server.node.requests().coordinator.round_node())

@@ -1,4 +1,4 @@
-//! The coordinator or a participant fails during a round.
+//! Scenarios in which the coordinator or a participant fails during a commit round.
 
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::GroupId;
@@ -11,15 +11,16 @@ use super::{Bench, Prepares, REQUEST_TIMEOUT, Result, WITHIN_NS};
 use crate::outcome::Violation;
 use crate::world::clock::{MS, SECOND};
 
-/// The time in which busy clients fill consecutive rounds, in ns.
+/// The time that busy clients need until they fill consecutive commit rounds, in ns.
 const WARM_UP_NS: u64 = 60 * MS;
 
-/// Waits until a round has sent its prepares. The seed decides how far they have come.
+/// Waits until a commit round has sent its prepares. The seed decides how far they have come.
 fn await_round_in_flight(bench: &mut Bench) -> Result {
     bench.sim.pass(WARM_UP_NS)?;
     let before = Prepares::of(&bench.sim.cluster).committed;
     bench.sim.until("a round commits", WITHIN_NS, |cluster| Prepares::of(cluster).committed > before)?;
-    // The next round follows at once. The lowest bit of the seed is left to select a variant.
+    // The next commit round follows at once. The seed's lowest bit is not used for this delay, because it
+    // selects the variant of a scenario.
     bench.sim.pass((1 + bench.sim.cluster.seed.0 / 2 % 6) * MS)
 }
 
@@ -40,7 +41,7 @@ pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
         if random.random_bool(0.5) { multi(pipeline.clone()) } else { pipeline.clone() }
     });
     await_round_in_flight(bench)?;
-    // After a power loss, no closed connection tells the other nodes of the crash.
+    // A power loss closes no connections, so the other nodes do not notice the crash at once.
     let loses_power = !bench.sim.cluster.seed.0.is_multiple_of(2);
     bench.machine(coordinator).crash(loses_power);
     let crashed_ns = bench.now_ns();
@@ -74,23 +75,25 @@ pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     Ok(())
 }
 
-/// Regression test: rounds lost their place in the queues of busy keys twice before they committed. After the
-/// crash, the other nodes also left the interim coordinator while its round was waiting.
+/// Regression test: commit rounds lost their place in the queues of busy keys twice before they committed.
+/// After the crash, the other nodes also left the interim coordinator while its commit round was waiting.
 pub(super) fn contended_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
     let mut others = bench.nodes();
     others.retain(|&node| node != coordinator);
     let counters = bench.key_per_group("counter");
     bench.request(coordinator, increments(&counters, 1))?;
+
     let start = |bench: &mut Bench, pace, commands: Commands| {
         let counters = counters.clone();
         let load = bench.start_load(&others, 4, pace, move |random| {
             let count = random.random_range(2..=counters.len());
             commands(&counters.choose_multiple(random, count).cloned().collect::<Vec<_>>())
         });
-        // The random choices of a load follow from the time of its start.
+        // A load's seed is derived from its start time, so each load must start at a different time.
         bench.sim.pass(MS).map(|()| load)
     };
+
     let script: Commands = |keys| vec![format!("EVAL {SCRIPT} {} {}", keys.len(), keys.join(" "))];
     let watch: Commands = |keys| [vec![format!("WATCH {}", keys[0])], multi(increments(keys, 1))].concat();
     let msetnx: Commands = |keys| vec![format!("MSETNX {} 1", keys.join(" 1 "))];
@@ -104,10 +107,12 @@ pub(super) fn contended_crash(bench: &mut Bench) -> Result {
         ("INCRBY", start(bench, paced, |keys| increments(&keys[..1], 1))?, REQUEST_TIMEOUT),
         ("MGET", start(bench, paced, mget)?, REQUEST_TIMEOUT),
     ];
+
     bench.sim.pass(3 * SECOND)?;
     let loses_power = !bench.sim.cluster.seed.0.is_multiple_of(2);
     bench.machine(coordinator).crash(loses_power);
     bench.sim.pass(5 * SECOND)?;
+
     for (_, load, _) in &loads {
         load.stop();
     }
@@ -233,7 +238,8 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     Ok(())
 }
 
-/// The node can store neither entries nor its vote for the next leader, and must still serve its clients.
+/// Stalls a node's disk. The node can store neither entries nor its vote for the next leader, but it must
+/// still serve its clients.
 pub(super) fn stalled_disk(bench: &mut Bench) -> Result {
     const STALL_NS: u64 = 15 * SECOND;
     const STEPPED_DOWN_NS: u64 = 8 * SECOND;

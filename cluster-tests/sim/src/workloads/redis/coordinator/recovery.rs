@@ -1,4 +1,4 @@
-//! Checks that a disturbance of the rounds does not outlast its cause.
+//! Checks that commit rounds return to their usual rate once the cause of a disturbance has ended.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const ON_TIME_NS: u64 = 60 * MS;
 const RECOVERY_MAX_NS: u64 = 5 * SECOND;
 const HOT_KEY: &str = "hot";
 const SLOW_SCRIPT: Duration = Duration::from_millis(500);
-/// The duration of each script in a series. It exceeds the initial lock timeout of a round.
+/// The duration of each script in a series. It exceeds the initial lock timeout of a commit round.
 const SERIES_SCRIPT: Duration = Duration::from_millis(300);
 /// The length of the coordinator's pause, in ns. It is long enough for an election.
 const PAUSE_NS: u64 = SECOND;
@@ -60,7 +60,8 @@ fn await_offered_rate(bench: &mut Bench, load: &Load, cause: &str) -> Result {
     }
 }
 
-/// A latch stands for a slow script, because computation takes no simulated time.
+/// Latches the hot key for `duration`. The latch imitates a slow script, because computation takes no
+/// simulated time.
 async fn hold_hot_key(server: &Server, duration: Duration) -> anyhow::Result<()> {
     let _latches = server.node.latch(&[key(HOT_KEY)], Instant::now() + REQUEST_TIMEOUT).await?;
     sleep(duration).await;
@@ -80,7 +81,7 @@ pub(super) fn slow_scripts(bench: &mut Bench) -> Result {
     series_of_scripts(bench)
 }
 
-/// Two holders queue behind each other, so the hot key is never free.
+/// Runs two series of scripts that wait for each other on the hot key, so that the key is never free.
 fn series_of_scripts(bench: &mut Bench) -> Result {
     let mut holders = Vec::new();
     for node in [2, 5] {
@@ -96,12 +97,15 @@ fn series_of_scripts(bench: &mut Bench) -> Result {
         });
         holders.push((stop, task));
     }
+
     let bystanders = start_bystanders(bench);
     bench.sim.pass(20 * MS)?;
+
     let mut keys = bench.key_per_group("cold");
     keys.push(HOT_KEY.to_owned());
     let request = bench.request(4, mset(&keys))?;
     bench.require_success("the hot key beside a series of scripts", &[request], REQUEST_TIMEOUT);
+
     for (stop, task) in holders {
         // A holder that has ended already reports its error through its task.
         let _ = stop.send(());
