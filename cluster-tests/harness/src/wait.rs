@@ -1,4 +1,4 @@
-//! Polls for conditions with a deadline, so that tests never sleep for a guessed time.
+//! Polls for conditions with a timeout, so that tests never sleep for a guessed time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

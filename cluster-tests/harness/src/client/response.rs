@@ -12,12 +12,14 @@ use crate::http::{HttpResponse, SendError};
 /// Classifies an operation by its response or transport error.
 pub fn classify(input: &Input, response: Result<HttpResponse, SendError>) -> OperationResult {
     let is_read = matches!(input, Input::Get(_));
+    // A read has no effect, so only a write can have an unknown outcome.
     let response = match response {
         Ok(response) => response,
         Err(lost @ SendError::NotSent(_)) => return without_response(Outcome::Fail, &lost),
         Err(lost) if is_read => return without_response(Outcome::Fail, &lost),
         Err(lost) => return without_response(Outcome::Unknown, &lost),
     };
+
     let body = response.json();
     let header_or_field = |header, field: &str| response.number(header).or(body[field].as_u64());
     let output = output(input, &response, &body);
@@ -27,6 +29,7 @@ pub fn classify(input: &Input, response: Result<HttpResponse, SendError>) -> Ope
         (None, _) if is_read => Outcome::Fail,
         (None, _) => Outcome::Unknown,
     };
+
     let error = match output {
         Some(_) => String::new(),
         None => format!("{} {} {}", response.status.as_u16(), response.problem(), body["detail"]),

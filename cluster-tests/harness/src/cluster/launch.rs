@@ -88,8 +88,10 @@ impl Cluster {
             ("--resp-cluster", node.resp[1].to_string()),
             ("--shutdown-delay", "0".to_owned()),
         ];
+
         let mut arguments = vec!["serve".to_owned()];
         arguments.extend(pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
+
         if id <= self.bootstrap_nodes {
             arguments.extend(["--bootstrap-expect".to_owned(), self.bootstrap_nodes.to_string()]);
         }
@@ -105,6 +107,7 @@ impl Cluster {
             // The addresses are not loopback addresses, but only this test can reach them.
             arguments.push("--allow-insecure=yes".to_owned());
         }
+
         arguments.extend(self.options.arguments(self.bootstrap_nodes));
         Ok(arguments)
     }

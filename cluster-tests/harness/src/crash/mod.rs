@@ -74,6 +74,7 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
     if plan.semi_sync {
         cluster_power_loss::choose_semi_sync(cluster).await?;
     }
+
     let watch = VoteMonitor::start(cluster).await?;
     let mut audit = Audit::default();
     let mut round = 0;
@@ -91,6 +92,7 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
             ..Workload::default()
         };
         let running = workload.start(cluster.endpoints());
+
         let mut descriptions = Vec::new();
         for round in round..until {
             descriptions.push(
@@ -98,11 +100,13 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
             );
             watch.verdict().with_context(|| format!("round {round}"))?;
         }
+
         let history = running
             .stop_and_check(cluster, KEYS)
             .await
             .with_context(|| format!("rounds {round}..{until}"))?;
         admin::all_converged(cluster, &cluster.ids()).await?;
+
         let unknown = history.iter().filter(|op| op.outcome == history::Outcome::Unknown).count();
         writeln!(
             out,
@@ -111,12 +115,15 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
             history.len(),
             started.elapsed().as_secs_f64()
         )?;
+
         audit.remember(&history);
         round = until;
     }
+
     if plan.semi_sync {
         writeln!(out, "all lost power: {}", cluster_power_loss::cut_all_power(cluster).await?)?;
     }
+
     audit.check(cluster).await?;
     watch.verdict()?;
     writeln!(out, "{} keys unchanged at the end, {} votes watched", audit.len(), watch.seen())?;

@@ -132,6 +132,7 @@ impl Plan {
                 Fault::Error { call, after: random.random_range(0..GOOD_CALLS_MAX) }
             }
         };
+
         let majority = ids.len() / 2 + 1;
         let count = match (kind, random.random_range(0..3)) {
             // Only one disk may fail: without a majority nothing is written, so a second one might never hit
@@ -144,6 +145,7 @@ impl Plan {
         let mut victims = ids.to_vec();
         victims.shuffle(random);
         victims.truncate(count);
+
         let millis = |random: &mut StdRng, max| Duration::from_millis(random.random_range(0..max));
         CrashRound {
             fault,

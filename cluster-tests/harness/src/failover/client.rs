@@ -149,17 +149,19 @@ impl Client {
     pub(super) async fn run(mut self) -> Ledger {
         let shared = self.shared.clone();
         let own = keys(&format!("counter-{}", self.id), &shared.ranges);
-        // Scripts share their second key.
+        // All script clients use the same second key.
         let second_prefix =
             if self.kind == Kind::Script { "shared".to_owned() } else { format!("second-{}", self.id) };
         let second = keys(&second_prefix, &shared.ranges);
+
         let mut sequence = 0;
         loop {
-            // A consumer is paced by the producers.
+            // A consumer needs no pause, because it waits for the jobs of the producers.
             if self.kind != Kind::Pop {
                 let pause_ms = self.random.random_range(0..=PAUSE_MS_MAX);
                 sleep(Duration::from_millis(pause_ms)).await;
             }
+
             let mut candidates =
                 (0..shared.nodes.len()).map(|offset| (self.home + offset) % shared.nodes.len());
             let open = candidates.find_map(|index| Some((index, shared.nodes[index].gate.try_read().ok()?)));
@@ -169,10 +171,12 @@ impl Client {
             if shared.stop.load(Ordering::Relaxed) {
                 break;
             }
+
             if self.connected_to.replace((index, *gate)) != Some((index, *gate)) {
                 self.resp = None;
                 self.http = HttpClient::default();
             }
+
             let node = &shared.nodes[index];
             let started = Instant::now();
             let pair = [own[sequence % own.len()].as_str(), second[(sequence + 1) % second.len()].as_str()];
@@ -184,11 +188,14 @@ impl Client {
                 shared.stop.store(true, Ordering::Relaxed);
                 break;
             }
-            // A consumer also waits for jobs. A client that has moved may wait for the locks of its last
-            // transaction, whose coordinator was the victim.
+
+            // Two kinds of latency are not recorded. That of a consumer includes its wait for a job. A client
+            // that has moved to another node may wait for the locks of its last transaction, whose
+            // coordinator has failed.
             if self.kind != Kind::Pop && index == self.home {
                 shared.longest_us.fetch_max(started.elapsed().as_micros() as u64, Ordering::Relaxed);
             }
+
             *self.ledger.operations.entry(self.kind).or_default() += 1;
             shared.completed[self.id].fetch_add(1, Ordering::Relaxed);
             sequence += 1;
@@ -209,6 +216,7 @@ impl Client {
                 let expected = [self.increment(own)];
                 self.expect(node, &[&["INCR", own]], &expected).await
             }
+
             Kind::Pipeline => {
                 let commands: [&[&str]; 6] = [
                     &["INCR", own],
@@ -228,6 +236,7 @@ impl Client {
                 ];
                 self.expect(node, &commands, &expected).await
             }
+
             Kind::Multi => {
                 let commands: [&[&str]; 4] = [&["MULTI"], &["INCR", own], &["INCR", second], &["EXEC"]];
                 let status = |text: &str| Value::Simple(text.to_owned());
@@ -235,17 +244,20 @@ impl Client {
                 self.expect(node, &commands, &[status("OK"), status("QUEUED"), status("QUEUED"), results])
                     .await
             }
+
             Kind::Script => {
                 self.increment(second);
                 let expected = [self.increment(own)];
                 self.expect(node, &[&["EVAL", SCRIPT, "2", own, second]], &expected).await
             }
+
             Kind::Push => {
                 let job = format!("{}-{sequence}", self.id);
                 self.send(node, &[&["RPUSH", queue.as_str(), job.as_str()]]).await?;
                 self.ledger.pushed.push(job);
                 Ok(())
             }
+
             Kind::Pop => {
                 let replies = self.send(node, &[&["BLPOP", queue.as_str(), POP_TIMEOUT]]).await?;
                 match &replies[..] {
@@ -259,6 +271,7 @@ impl Client {
                 }
                 Ok(())
             }
+
             Kind::Http => self.increment_over_http(node, own).await,
         }
     }

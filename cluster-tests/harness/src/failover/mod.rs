@@ -80,18 +80,21 @@ impl Plan {
         for (id, (kind, home)) in placements.enumerate() {
             clients.spawn(Client::new(id, kind, home, random.random(), shared.clone()).run());
         }
+
         let mut report = Report::default();
         let injected = self.inject_faults(cluster, &shared, &mut random, &mut report).await;
         shared.stop.store(true, Ordering::Relaxed);
         while let Some(ledger) = clients.join_next().await {
             report.add(ledger?);
         }
+
         write!(out, "{report}")?;
         let errors = &report.ledger.errors;
         if let Some(first) = errors.first() {
             return Err(anyhow!("{} clients saw an error; {first}", errors.len()));
         }
         injected?;
+
         check_final_state(cluster, &shared, &mut report).await?;
         writeln!(
             out,
@@ -112,12 +115,16 @@ impl Plan {
         let groups = admin::data_groups(cluster).await?;
         let mut faults = [vec![Fault::Kill; self.kills], vec![Fault::Pause; self.pauses]].concat();
         faults.shuffle(random);
+
         for fault in faults {
             await_progress(shared).await?;
             sleep(Duration::from_millis(random.random_range(INTERVAL_MS))).await;
+
             let group = *groups.choose(random).context("the cluster has no data group")?;
             let leader = admin::leader(cluster, group).await?;
             let node = shared.nodes.iter().find(|node| node.id == leader).context("the leader is unknown")?;
+
+            // Clients avoid a node whose `gate` is locked, and reconnect when its generation changes.
             let mut generation = node.gate.write().await;
             *generation += 1;
             shared.longest_us.store(0, Ordering::Relaxed);
@@ -125,14 +132,17 @@ impl Plan {
                 Fault::Kill => cluster.kill(leader)?,
                 Fault::Pause => cluster.pause(leader)?,
             }
+
             await_progress(shared).await?;
             report.record(fault, Duration::from_micros(shared.longest_us.load(Ordering::Relaxed)));
+
             match fault {
                 Fault::Kill => cluster.start(leader)?,
                 Fault::Pause => cluster.resume(leader)?,
             }
             cluster.ready().await?;
         }
+
         await_progress(shared).await
     }
 }

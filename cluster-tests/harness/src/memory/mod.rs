@@ -80,6 +80,7 @@ impl Plan {
         let mut samples = Vec::new();
         while started.elapsed() < self.duration {
             sleep(SAMPLE_EVERY).await;
+
             let mut resident = Vec::new();
             for id in cluster.ids().into_iter().filter(|id| cluster.is_running(*id)).collect::<Vec<_>>() {
                 if let Some(status) = cluster.try_exited(id)? {
@@ -91,9 +92,11 @@ impl Plan {
                 *peak = usage.peak.max(*peak);
                 resident.push((id, usage.now));
             }
+
             samples.push(Sample { at_s: started.elapsed().as_secs_f64(), resident });
             kill_or_start(cluster, samples.len())?;
         }
+
         let written = writers.finish().await?;
         write!(out, "{written}")?;
         for (id, peak) in (1..).zip(&peak) {
@@ -103,6 +106,7 @@ impl Plan {
             std::fs::write(file, plot::draw(&samples, self.memory_max, self.limit()))
                 .with_context(|| format!("write {}", file.display()))?;
         }
+
         ensure!(peak.iter().all(|peak| *peak <= self.limit()), "a node exceeded its memory limit");
         written.verify()
     }

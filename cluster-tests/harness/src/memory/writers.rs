@@ -127,8 +127,10 @@ async fn write_pipeline(
         commands.extend_from_slice(b"\r\n$2\r\nEX\r\n$5\r\n86400\r\n");
         sizes.push(size as u64);
     }
+
     stream.write_all(&commands).await?;
     stream.flush().await?;
+
     for size in sizes {
         let mut reply = String::new();
         if stream.read_line(&mut reply).await? == 0 {

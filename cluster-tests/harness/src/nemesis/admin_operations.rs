@@ -75,6 +75,7 @@ impl Job {
         let pick = |from: &[u64]| from.get(self.random_bits as usize % from.len().max(1)).copied();
         let outside: Vec<u64> = self.nodes.iter().copied().filter(|id| !voters.contains(id)).collect();
         let out_of_both: Vec<u64> = outside.iter().copied().filter(|id| !learners.contains(id)).collect();
+
         let wait = if self.keeps_redundancy { VERIFY_CHANGE_WAIT } else { CHANGE_WAIT };
         let add = |to: &str, node: u64| AdminRequest {
             method: Method::POST,
@@ -86,6 +87,7 @@ impl Job {
             path: format!("{group}/{from}/{node}?wait={wait}"),
             body: Value::Null,
         };
+
         match self.kind {
             Kind::Voter if self.keeps_redundancy && voters.len() > VOTERS_MIN => {
                 pick(voters).map(|node| remove("voters", node))
@@ -149,7 +151,7 @@ pub(super) async fn remove_node(node: SocketAddr, id: u64) -> (bool, String) {
 /// Once a new node has joined, requests through it that every group add it as a voter.
 pub(super) async fn add_as_voter(new: SocketAddr, groups: Vec<u64>, id: u64) {
     if timeout(CHANGE_TIMEOUT, joined(new, id)).await.is_err() {
-        // Faults prevented it from joining, so it does not become a voter.
+        // Faults prevented the new node from joining, so it does not become a voter.
         return;
     }
     for group in groups {

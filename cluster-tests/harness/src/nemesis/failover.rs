@@ -81,6 +81,7 @@ impl FailoverLog {
             | Kind::Narrow
             | Kind::Mtu => return,
         };
+
         for effect in effects {
             self.add(until_end_of, effect, from_ns);
         }
@@ -154,6 +155,7 @@ fn requests(history: &[Operation]) -> Vec<ClientRequest> {
         let earlier = successes.entry((operation.client, operation.node)).or_default();
         // The operations of a batch have the same call time.
         let last_success = earlier.iter().rfind(|other| other.call_ns < operation.call_ns);
+
         requests.push(ClientRequest {
             is_write: !matches!(operation.input, Input::Get(_)),
             node: operation.node,
@@ -173,6 +175,7 @@ fn requests(history: &[Operation]) -> Vec<ClientRequest> {
                 ),
             },
         });
+
         if operation.outcome == Outcome::Ok {
             earlier.push(operation);
         }

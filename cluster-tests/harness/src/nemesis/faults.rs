@@ -142,12 +142,14 @@ impl Injector<'_> {
         } else {
             some_links(&nodes, random)
         };
+
         let shape = match shape {
             Some(shape) => format!("{shape:?}: "),
             None if conditions.blocked_port.is_some() => "Firewall: ".to_owned(),
             None => String::new(),
         };
         let detail = format!("{shape}{conditions} on {}", describe(&links));
+
         self.failover.degrade_links(number, conditions, &links, &nodes);
         let concerned =
             nodes.into_iter().filter(|node| links.iter().any(|(from, to)| from == node || to == node));

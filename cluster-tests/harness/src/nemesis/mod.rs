@@ -101,6 +101,7 @@ pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Resu
     for entry in results.earlier().iter() {
         totals.add(entry);
     }
+
     let first = results.next_round();
     let mut failed = 0;
     for round in first.. {
@@ -111,18 +112,22 @@ pub async fn run(options: &NemesisOptions, out: &mut impl Write) -> anyhow::Resu
         if over || failed >= FAILED_MAX {
             break;
         }
+
         let plan =
             Plan::generate(round_seed(options.seed, round), options.duration, &options.kinds, options.nodes);
         let entry = round::run(&plan, options, round).await;
+
         writeln!(out, "{entry}").context("print a round")?;
         out.flush()?;
         if !entry.is_ok() {
             failed += 1;
             writeln!(out, "  to reproduce: {}", command(&plan, options))?;
         }
+
         results.append(&entry)?;
         totals.add(&entry);
     }
+
     write!(out, "{totals}")?;
     Ok(failed == 0)
 }

@@ -71,7 +71,8 @@ impl NearReader {
             value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
             version: Some(entry.version),
         });
-        // The cache measures age back from the response, and a history back from the call.
+        // The cache measures an entry's age at the time of the response, and a history at the time of the
+        // call.
         let age_ms = age.as_millis() as u64 + 1;
         Some(Operation {
             client: self.client,

@@ -46,6 +46,7 @@ impl Injector<'_> {
         if spared || !self.leaving.is_empty() {
             return Ok(None);
         }
+
         self.leaving.insert(id);
         self.removal_rejected = Arc::default();
         let node = self.cluster.http(via)?;
@@ -58,6 +59,7 @@ impl Injector<'_> {
             }
             events.write(Edge::End, number, &Kind::Replace.name(), &[id], format!("leave: {description}"));
         });
+
         let after =
             [AfterRemoval::Gone, AfterRemoval::Zombie, AfterRemoval::WipedZombie][random.random_range(0..3)];
         Ok(Some(Injected {

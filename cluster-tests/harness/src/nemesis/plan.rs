@@ -169,12 +169,14 @@ impl Plan {
         let count = random.random_range(KINDS_MIN.min(allowed.len())..=allowed.len());
         let mut kinds: Vec<Kind> = allowed.choose_multiple(&mut random, count).copied().collect();
         kinds.sort_unstable();
+
         let pick = |from: &[u64], random: &mut StdRng| *from.choose(random).unwrap_or(&3);
-        // The number is sampled in any case, so that the rest of the plan stays the same.
+        // The node count is sampled even if it is given, so that the rest of the plan stays the same.
         let nodes = nodes.unwrap_or(pick(&NODES, &mut random));
         let groups = *GROUPS.choose(&mut random).unwrap_or(&1);
         let mean_interval = *MEAN_INTERVALS_MS.choose(&mut random).unwrap_or(&1000.0);
         let concurrent_max = *CONCURRENT_FAULTS.choose(&mut random).unwrap_or(&1);
+
         let mut faults: Vec<PlannedFault> = Vec::new();
         let mut at = WARM_UP;
         while at < duration && !kinds.is_empty() {
@@ -192,11 +194,15 @@ impl Plan {
                     _ => faults.push(fault),
                 }
             }
+
+            // The intervals between faults are exponentially distributed.
             at += Duration::from_secs_f64(-random.random::<f64>().max(1e-9).ln() * mean_interval / 1000.0);
         }
+
         faults.retain(|fault| fault.at < duration);
         faults.sort_by_key(|fault| fault.at);
-        // Sampled last, so that existing seeds keep their faults.
+
+        // The protocol is sampled last, so that existing seeds keep their faults.
         let protocol = *PROTOCOLS.choose(&mut random).unwrap_or(&Protocol::Http);
         Self { seed, profile: Profile::Stress, nodes, groups, protocol, kinds, duration, faults }
     }
@@ -206,12 +212,14 @@ impl Plan {
         let mut random = StdRng::seed_from_u64(seed);
         let mut kinds = VERIFY_CYCLE.to_vec();
         kinds.retain(|kind| has_partitions || *kind != Kind::Partition);
+
         let mut faults = Vec::new();
         let mut at = WARM_UP;
         for &kind in kinds.iter().cycle() {
             if at + VERIFY_FAULT > duration {
                 break;
             }
+
             // Most faults affect one node, so that the others keep writing and it returns with stale data.
             // Only the third cycle may affect a majority or all nodes.
             let victims_max = if faults.len() / kinds.len() == 2 { usize::MAX } else { 1 };
@@ -224,6 +232,7 @@ impl Plan {
             });
             at += if kind == Kind::Voter { VERIFY_GAP } else { VERIFY_FAULT + VERIFY_GAP };
         }
+
         kinds.sort_unstable();
         kinds.dedup();
         let profile = Profile::Verify { local_reads };

@@ -43,11 +43,13 @@ impl Readers {
         let seed = plan.seed;
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let mut tasks = JoinSet::new();
+
         for (index, &(node, address)) in nodes.iter().enumerate() {
             if plan.profile == Profile::Stress {
                 let near = NearReader::new(nodes, index, (keys, seed), epoch);
                 tasks.spawn(near.run(stopped.clone()));
             }
+
             let readers = if plan.profile == Profile::Stress { READERS } else { 1 };
             for number in 0..readers {
                 let client = FIRST_CLIENT + node * READERS + number;
@@ -65,6 +67,7 @@ impl Readers {
                 tasks.spawn(reader.run(stopped.clone()));
             }
         }
+
         Self { stop, tasks }
     }
 

@@ -97,9 +97,11 @@ pub(super) fn cluster_options(plan: &Plan, keep: Option<PathBuf>) -> Options {
         keep,
         ..Options::default()
     };
+
     if plan.profile != Profile::Stress {
         return Options { server_defaults: true, ..common };
     }
+
     Options {
         snapshot_log: Some(SNAPSHOT_LOG),
         log_segment: Some(LOG_SEGMENT),
@@ -117,6 +119,7 @@ pub(super) async fn run(plan: &Plan, nemesis: &NemesisOptions, round: u64) -> Ro
     let started = Instant::now();
     let options = cluster_options(plan, nemesis.keep.clone());
     let mut entry = RoundRecord::new(nemesis.seed, round, plan);
+
     let result = with_cluster(plan.nodes, options, async |cluster| {
         entry.dir = Some(cluster.dir().to_owned());
         let mut report = None;
@@ -132,6 +135,7 @@ pub(super) async fn run(plan: &Plan, nemesis: &NemesisOptions, round: u64) -> Ro
         result
     })
     .await;
+
     match result {
         Ok(()) => entry.dir = None,
         Err(error) => {
@@ -173,10 +177,12 @@ pub(super) async fn run_and_check(
     let clients = Clients::start(cluster, plan)?;
     let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, plan.seed);
     let watchers = Watchers::start(&cluster.endpoints(), plan.seed);
+
     let mut failover = FailoverLog::new(clients.running.epoch(), limits_latency);
     let injected = inject_and_heal(cluster, &clients.running, &watch, &mut failover, plan, entry).await;
     let transacted =
         lists.stop_and_check(cluster.dir()).await.inspect_err(|_| entry.finding = Finding::Violation);
+
     // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
     // The history does not show to which node a cluster client was redirected. After an error, the log of
@@ -192,16 +198,19 @@ pub(super) async fn run_and_check(
         (checked, injected) => checked.and(injected)?,
     }
     transacted?;
+
     watchers
         .stop_and_check(&cluster.endpoints())
         .await
         .inspect_err(|_| entry.finding = Finding::Violation)?;
+
     if let Err(Disagreement { at_same_index, error }) = replicas_agree(cluster).await {
         if at_same_index {
             entry.finding = Finding::Violation;
         }
         return Err(error);
     }
+
     let (_, node) = *cluster.endpoints().first().context("no node is running")?;
     let checks = crate::admin::cluster(node).await?.consistency;
     // With default settings, the consistency check runs only once a day.
@@ -213,6 +222,7 @@ pub(super) async fn run_and_check(
         entry.finding = Finding::Violation;
         bail!("the consistency check has raised an alarm: {checks:?}");
     }
+
     if plan.profile == Profile::Stress {
         readiness::check_partial_partition(cluster).await?;
     }
@@ -252,6 +262,7 @@ async fn check_history(
     report: &mut Option<Report>,
 ) -> anyhow::Result<()> {
     let nodes = if recovered { cluster.endpoints_for(running.protocol()) } else { Vec::new() };
+
     // Stop the readers first, since they would slow down the final reads.
     let read = readers.finish().await?;
     let mut history: Vec<Operation> = match redis {
@@ -261,14 +272,17 @@ async fn check_history(
     let redis_failed = !history.is_empty() && history.iter().all(|op| op.outcome != Outcome::Ok);
     history.extend(running.finish(&nodes, KEYS).await?);
     history.sort_by_key(|op| op.call_ns);
+
     let promise = failover.map(|log| log.check(&history)).transpose();
     history.extend(read);
     history.sort_by_key(|op| op.call_ns);
+
     let file = cluster.dir().join(HISTORY);
     history::write(&file, &history)?;
     let of = |outcome| history.iter().filter(|op| op.outcome == outcome).count();
     (entry.operations, entry.failed, entry.unknown) =
         (history.len(), of(Outcome::Fail), of(Outcome::Unknown));
+
     if moves_slots {
         for operation in &mut history {
             operation.time_ms = None;
@@ -281,6 +295,7 @@ async fn check_history(
     });
     let (checked, verdict) = checking.await.context("check the history")?;
     *report = Some(checked);
+
     if !verdict.violations.is_empty() {
         entry.finding = Finding::Violation;
     } else if !verdict.undecided.is_empty() {
@@ -288,6 +303,7 @@ async fn check_history(
     }
     ensure!(verdict.is_ok(), "history {}: {verdict}", file.display());
     ensure!(!redis_failed, "no operation of the Redis clients succeeded");
+
     match promise {
         Ok(coverage) => entry.failover = coverage.unwrap_or_default(),
         Err(detail) => {

@@ -43,6 +43,7 @@ impl Injector<'_> {
             Undo::Replace(id, after) => return self.replace(id, after).await,
             Undo::Nothing => {}
         }
+
         Ok(String::new())
     }
 

@@ -49,15 +49,18 @@ impl Verification {
     pub async fn run(&self, out: &mut impl Write) -> anyhow::Result<bool> {
         let has_partitions = self.partitions_unavailable.is_none();
         let plan = Plan::for_verify(self.seed, self.duration, has_partitions, self.local_reads);
+
         let dir = match &self.out {
             Some(dir) => std::path::absolute(dir)?,
             None => tempfile::TempDir::with_prefix("quorate-verify-")?.keep(),
         };
         std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+
         let setup = format!("{} nodes with {} data groups and default settings", plan.nodes, plan.groups);
         writeln!(out, "Starting {setup} (seed {})", self.seed)?;
         let mut run = Run::here("verify", self.seed, self.command(), &[("quorate", binary::version()?)]);
         let mut report = None;
+
         with_cluster(plan.nodes, round::cluster_options(&plan, None), async |cluster| {
             let log = cluster.dir().join(fault_log::FILE);
             let mut entry = RoundRecord::new(self.seed, 0, &plan);
@@ -66,6 +69,7 @@ impl Verification {
             if report.is_none() {
                 return result;
             }
+
             run.failure = round::failure_summary(&result);
             for id in cluster.ids() {
                 std::fs::copy(cluster.log(id), dir.join(format!("node-{id}.log"))).context("copy a log")?;
@@ -73,6 +77,7 @@ impl Verification {
             round::copy_artifacts(cluster.dir(), &dir)
         })
         .await?;
+
         let mut report = report.context("the round recorded no history")?;
         let mut notes = self.fault_notes(&plan, &report.faults);
         if self.local_reads {
@@ -82,6 +87,7 @@ impl Verification {
         }
         run.notes = vec![format!("{setup}. HTTP and Redis clients read and wrote the same keys.")];
         run.notes.extend(notes.iter().cloned());
+
         run.write(&dir)?;
         report.set_run(run);
         report.write(&dir)?;

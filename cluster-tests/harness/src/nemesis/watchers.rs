@@ -145,6 +145,7 @@ impl Watcher {
         if name == "end" {
             return Ok(());
         }
+
         let id = field("id: ")?;
         let data = field("data: ")?;
         let data: Value = serde_json::from_str(data)?;
@@ -152,6 +153,7 @@ impl Watcher {
         if matches!(name, "reset" | "invalidate") {
             self.reads_all = true;
         }
+
         let Some(key) = data["key"].as_str().map(str::to_owned) else { return Ok(()) };
         let now = KnownKey::of(&data).context("no version")?;
         let version = now.version;

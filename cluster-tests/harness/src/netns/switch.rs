@@ -87,7 +87,7 @@ impl Switch {
         handle.spawn(deliver_later(shared.clone(), receiver));
         let (stop, stopped) = oneshot::channel();
         let run = move || {
-            // Ends also when the sender is gone.
+            // The wait also ends if the sender is dropped.
             let _ = runtime.block_on(stopped);
         };
         let thread = std::thread::Builder::new().name("switch".to_owned()).spawn(run)?;

@@ -65,11 +65,13 @@ impl Load {
             is_over: AtomicBool::new(false),
             writes: Mutex::default(),
         });
+
         let mut clients = JoinSet::new();
         for (number, &port) in (0..CLIENTS).zip(ports.iter().cycle()) {
             clients.spawn(client(number, port, shared.clone()));
         }
         let load = Self { shared, clients };
+
         let is_full = async {
             while info(ports[0], "evicted_keys").await? == "0" {
                 sleep(POLL).await;
@@ -77,6 +79,7 @@ impl Load {
             Ok(())
         };
         load.phase("fill", is_full, out).await?;
+
         load.shared.is_paced.store(true, Ordering::Relaxed);
         Ok(load)
     }

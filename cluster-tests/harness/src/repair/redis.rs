@@ -48,7 +48,7 @@ pub(super) async fn run(plan: &Plan, out: &mut impl Write) -> anyhow::Result<()>
     load.phase("restart", caught_up(primary, replica), out).await?;
     load.finish().await?;
 
-    // The pages that are copied for a child process are not in the parent's figure.
+    // The memory usage of the parent process does not include the pages that are copied for its child.
     let copied: u64 = info(primary, "aof_last_cow_size").await?.parse()?;
     writeln!(out, "resident memory: at most {} MiB", (memory_usage(server.id())?.peak + copied) >> 20)?;
     Ok(writeln!(out, "disk space: at most {} MiB", disks.peak() >> 20)?)

@@ -106,16 +106,19 @@ pub fn faults(axis: &Axis, bands: &[Band], stale: Option<&StaleRead>) -> String 
     for band in bands {
         kinds.entry(&band.kind).or_default().push(band);
     }
+
     let lanes_of = |bands: &[&Band]| lanes(bands.iter().map(|band| axis.labelled_extent(band)));
     let height_of = |bands: &[&Band]| LANE * (lanes_of(bands).into_iter().max().unwrap_or(0) + 1) as f64;
     let mut top = if stale.is_some() { ABOVE + LANE } else { ABOVE };
     let height = top + kinds.values().map(|bands| height_of(bands)).sum::<f64>();
+
     let mut svg = Svg::new(WIDTH, height + BELOW);
     axis.draw_ticks(&mut svg, height);
     if let Some(stale) = stale {
         svg.text("stale", (LEFT - 6.0, ABOVE + 14.0), "end", "stale read");
         svg.rect("unknown", (axis.x(stale.read.return_ns as f64 / 1e9) - 2.0, ABOVE), 4.0, LANE);
     }
+
     for (kind, bands) in &kinds {
         svg.grid_line((LEFT, top), (WIDTH - RIGHT, top));
         svg.text("tick", (LEFT - 6.0, top + 14.0), "end", kind);

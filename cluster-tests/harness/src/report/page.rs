@@ -154,11 +154,13 @@ fn violations(report: &Report) -> String {
             );
         }
         out += "</table>";
+
         let more = report.violations.len().saturating_sub(VIOLATIONS_MAX);
         if more > 0 {
             let _ = write!(out, r#"<p class="dim">and {more} more in report.json</p>"#);
         }
     }
+
     if !report.undecided.is_empty() {
         let keys = escape(&report.undecided.join(", "));
         let _ = write!(out, "<h2>Undecided</h2><p>The search hit its limit on <code>{keys}</code></p>");

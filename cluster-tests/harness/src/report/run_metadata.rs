@@ -23,8 +23,8 @@ pub struct Run {
     pub seed: Option<u64>,
     /// The command that replays the run with the same choices.
     pub replay: String,
-    /// Whether no clock was manipulated and no group was leaderless for long, so that deadlines can also be
-    /// checked against real time.
+    /// Whether no clock was manipulated and no group was leaderless for long, so that expiry times can also
+    /// be checked against real time.
     pub steady: bool,
     /// Sentences that the report shows below the verdict.
     pub notes: Vec<String>,

@@ -22,6 +22,7 @@ pub(super) async fn survive_power_loss(cluster: &mut Cluster, setup: &Setup) -> 
         let leader = admin::leader(cluster, setup.group).await?;
         poll_votes(cluster, setup.group, &mut votes).await;
         let before = votes.highest_term();
+
         for id in cluster.ids() {
             cluster.disk(id)?.fault(|faults| faults.sync_min = SYNC_SLOW);
         }
@@ -31,12 +32,14 @@ pub(super) async fn survive_power_loss(cluster: &mut Cluster, setup: &Setup) -> 
             (votes.highest_term() > before).then_some(())
         })
         .await?;
+
         let others: Vec<u64> = cluster.endpoints().into_iter().map(|(id, _)| id).collect();
         cluster.crash(&others, Some(PowerLoss::Dropped))?;
         for id in cluster.ids() {
             cluster.disk(id)?.fault(|faults| faults.sync_min = Duration::ZERO);
             cluster.start(id)?;
         }
+
         wait::until("every node reports its vote", RECOVERY_TIMEOUT, async || {
             (poll_votes(cluster, setup.group, &mut votes).await == cluster.ids().len()).then_some(())
         })

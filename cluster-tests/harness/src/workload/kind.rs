@@ -23,7 +23,7 @@ pub enum Kind {
     Set,
     /// Unique elements appended to lists.
     Append,
-    /// Short TTLs: keys are read around their deadline, extended, made persistent and overwritten.
+    /// Short TTLs: keys are read around their expiry time, extended, made persistent and overwritten.
     Ttl,
     /// Locks with a TTL: acquired if absent, and renewed and released by version.
     Lease,

@@ -34,7 +34,7 @@ fn is_only_ttl(mix: &Mix) -> bool {
 
 fn workload(mix: &str) -> Workload {
     let mix: Mix = mix.parse().unwrap();
-    // TTL clients spend most of their time waiting for deadlines.
+    // TTL clients spend most of their time waiting for expiry times.
     let clients = if is_only_ttl(&mix) { 24 } else { 8 };
     Workload { clients, keys: KEYS, mix, ..Workload::default() }
 }

@@ -128,6 +128,7 @@ fn commands(operations: &[ListOperation], method: TxnMethod) -> Vec<Vec<String>>
         None => vec!["GET".to_owned(), key.clone()],
     };
     let bare = |bare: &str| vec![bare.to_owned()];
+
     match method {
         TxnMethod::Script => {
             let head = ["EVAL".to_owned(), SCRIPT.to_owned(), operations.len().to_string()];

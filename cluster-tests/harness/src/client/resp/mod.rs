@@ -91,10 +91,12 @@ impl RespClient {
             Ok(connection) => connection,
             Err(error) => return vec![Err(error); commands.len()],
         };
+
         let mut request = Vec::new();
         for args in commands {
             push_command(args, &mut request);
         }
+
         let mut replies = Vec::new();
         let exchange = async {
             connection.send(&request).await?;
@@ -104,6 +106,7 @@ impl RespClient {
             Ok::<(), std::io::Error>(())
         };
         let result = timeout_at(deadline, exchange).await;
+
         match result.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
             Ok(()) => {
                 self.connections.insert(to, connection);
@@ -126,7 +129,7 @@ impl RespClient {
 }
 
 /// The command for an operation, or `None` if there is none: this protocol cannot compare versions or values,
-/// and the reply to `PERSIST` does not distinguish an absent key from one without a deadline.
+/// and the reply to `PERSIST` does not distinguish an absent key from one without an expiry time.
 fn command_args(key: &str, input: &Input) -> Option<Vec<String>> {
     let set = |value: &str, ttl_ms: &Option<u64>, condition: Option<&str>| {
         let mut args = vec!["SET", key, value];

@@ -33,6 +33,7 @@ impl Script for Lease {
             };
             return Step::One(key, input);
         };
+
         let key = key.clone();
         let expect = Expect::Version(*token);
         let input = match sampler.below(100) {
@@ -42,7 +43,7 @@ impl Script for Lease {
                 written(expect, RELEASE_TTL_MS, sampler)
             }
             60..65 => {
-                // Abandon the lock. It must expire, and not before its deadline.
+                // Abandon the lock. It must expire, and not before its expiry time.
                 self.lock = None;
                 Input::Get(sampler.consistency())
             }

@@ -1,5 +1,5 @@
-//! The TTL workload, with TTLs from 50 ms to 5 s. Keys are read just before and after their deadlines, by the
-//! client that set them and by all others. The `field` workload does the same with the fields of a hash.
+//! The TTL workload, with TTLs from 50 ms to 5 s. Keys are read just before and after their expiry times, by
+//! the client that set them and by all others. The `field` workload does the same with the fields of a hash.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ const KEYS: u64 = 40;
 const TTL_MS_MIN: u64 = 50;
 /// Longest time to live, ms.
 const TTL_MS_MAX: u64 = 5000;
-/// A key is polled from this long before its deadline until this long after it.
+/// A key is polled from this long before its expiry time until this long after it.
 const NEAR_NS: u64 = 15_000_000;
-/// How long after its deadline a key is polled if it has not been seen absent yet. On a busy machine a client
-/// may run late, and reads fail while the group has no leader.
+/// How long after its expiry time a key is polled if it has not been seen absent yet. On a busy machine a
+/// client may run late, and reads fail while the group has no leader.
 const UNSEEN_NS: u64 = 1_000_000_000;
 /// The pause between polls, so that polling clients leave CPU time for others.
 const POLL_PAUSE: Duration = Duration::from_millis(1);
-/// Maximum wait for a deadline to approach.
+/// Maximum wait for an expiry time to approach.
 const WAIT_NS_MAX: u64 = 10_000_000;
-/// Maximum number of deadlines that a client tracks. At the limit it only reads, because keys that are
-/// constantly rewritten never reach their deadlines.
+/// Maximum number of expiry times that a client tracks. At the limit it only reads, because keys that are
+/// constantly rewritten never reach their expiry times.
 const DEADLINES_MAX: usize = 6;
 
 /// The TTL script.
@@ -128,8 +128,8 @@ impl Ttl {
     }
 }
 
-/// An operation for just before a deadline. Almost always a read, because a fast client's writes would keep
-/// every key from expiring.
+/// An operation for just before an expiry time. Almost always a read, because a fast client's writes would
+/// keep every key from expiring.
 fn before_deadline(sampler: &mut Sampler) -> Input {
     match sampler.below(1000) {
         0..3 => Input::Touch { ttl_ms: sampler.log_between(TTL_MS_MIN, TTL_MS_MAX) },
@@ -141,7 +141,7 @@ fn before_deadline(sampler: &mut Sampler) -> Input {
     }
 }
 
-/// An operation for after a deadline: mostly reads at all consistency levels, and sometimes a write that
+/// An operation for after an expiry time: mostly reads at all consistency levels, and sometimes a write that
 /// depends on the key's presence.
 fn after_deadline(sampler: &mut Sampler) -> Input {
     match sampler.below(100) {

@@ -46,7 +46,7 @@ pub(super) enum Fault {
     DoubleAppend,
     /// Expires keys after half their TTL.
     ExpireEarly,
-    /// Returns keys past their deadline.
+    /// Returns keys past their expiry time.
     ExpireLate,
     /// Gives a lock to a second holder.
     TwoHolders,
@@ -78,12 +78,14 @@ async fn handle(store: Arc<Mutex<Store>>, request: Request<Incoming>) -> Result<
     let body = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
     let mut body = serde_json::from_slice::<Value>(&body).unwrap_or_default();
     let is_local = head.uri.query().is_some_and(|query| query.contains("local"));
+
     let mut store = store.lock().await;
     if head.uri.path() == "/v1/batch" {
         let operations = body["operations"].take();
         let results = store.batch(operations.as_array().unwrap(), is_local)?;
         return Ok(reply(200, &json!({ "results": results })));
     }
+
     let op = match head.method {
         Method::GET => "get",
         Method::DELETE => "delete",
@@ -98,6 +100,7 @@ async fn handle(store: Arc<Mutex<Store>>, request: Request<Incoming>) -> Result<
     }
     body["key"] = head.uri.path().rsplit('/').next().unwrap().into();
     condition(&head.headers, &mut body);
+
     let result = store.one(&body, is_local)?;
     Ok(reply(result["status"].as_u64().unwrap() as u16, &result))
 }

@@ -9,7 +9,7 @@ use super::Fault;
 
 /// The fault is armed once per this many operations.
 const FAULT_INTERVAL: u64 = 20;
-/// How long the `ExpireLate` fault keeps keys past their deadline.
+/// How long the `ExpireLate` fault keeps keys past their expiry time.
 const EXPIRES_LATE_MS: u64 = 200;
 /// The number of operations after which `FailThenApply` applies its write.
 const LATER: u64 = 30;
