@@ -1,5 +1,5 @@
-//! The node API used by the protocol adapters. Every call completes by its deadline, and errors state whether
-//! the request may have been applied.
+//! The node API used by the protocol adapters. A call times out at its deadline, unless progress has extended
+//! it (see [`Deadline`]). Errors state whether the request may have been applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,10 +46,12 @@ impl Node {
         let storage = Arc::new(storage);
         let config = storage.config();
         let requests = Requests::new(storage.clone());
+
         let metadata_store = Arc::new(MetadataStore::new(storage.clone(), requests.clone()));
         let users = Arc::new(Users::new(config.clone(), metadata_store.clone(), user_settings));
         let authenticator = users.authenticator().clone();
         let functions = Arc::new(Functions::new(metadata_store.clone()));
+
         let inner = NodeInner {
             namespaces: Namespaces::new(
                 requests.clone(),

@@ -16,8 +16,8 @@
 //! `node.namespaces().list(deadline)`.
 //!
 //! Guarantees:
-//! - Every request completes by its deadline.
-//! - A write is retried on another node only if it was certainly not proposed.
+//! - A request times out at its deadline, which progress can extend (see [`deadline::Deadline`]).
+//! - A write is sent again only if it is certain that the earlier attempt was not applied and never will be.
 //! - Every error states whether the request was certainly not applied or may have been.
 //!
 //! Any node accepts any key: [`Node::read`] and [`Node::write`] route the request to the group that owns the

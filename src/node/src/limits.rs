@@ -97,9 +97,9 @@ pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
 pub const UNSTAGED_CHUNKS_MAX: usize = 8;
 /// The most chunks of one large value that are proposed at a time.
 pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
-/// A round of changes to large values counts as short if it has at most this many chunks.
+/// A pass that copies changes to large values counts as short if it has at most this many chunks.
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
-/// The most rounds in which a cross-group write catches up with a large value before it latches its keys.
+/// The most passes in which a cross-group write catches up with a large value before it latches its keys.
 pub const CATCH_UP_ROUNDS_MAX: usize = 8;
 /// How much later than its deadline a command on large collections, or the transfer of a script's result, may
 /// end.
@@ -147,32 +147,33 @@ pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(1
 /// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
 /// groups' leaders to resolve.
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
-/// Maximum number of commands in a round of cross-group writes. Further requests wait for the next one.
+/// Maximum number of commands in a commit round of cross-group writes. Further requests wait for the next
+/// one.
 pub const ROUND_COMMANDS_MAX: usize = 16_384;
-/// Maximum estimated size of a round, in bytes. A larger prepare would be staged.
+/// Maximum estimated size of a commit round, in bytes. A larger prepare would be staged.
 pub const ROUND_BYTES_MAX: usize = 2 << 20;
-/// Replaces [`TXN_UNORDERED_WAIT`] for a round, which first lets the requests commit that waited for its
-/// predecessor.
+/// Replaces [`TXN_UNORDERED_WAIT`] for a commit round, which must first let the requests commit that waited
+/// for the locks of the previous round.
 pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
-/// How long an ordered prepare of a round waits for its keys at first.
+/// How long an ordered prepare of a commit round waits for its keys at first.
 pub const ROUND_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
-/// The factor by which that grows each time it was not enough, so that a series of latches cannot starve a
-/// request. A round that gives up loses its place in the queues of its keys, so the second attempt should be
-/// the last.
+/// The factor by which [`ROUND_LOCK_TIMEOUT`] grows each time it was not enough, so that a series of latches
+/// cannot starve a request. A commit round that times out loses its place in the queues of its keys, so the
+/// second attempt should be the last.
 pub const ROUND_LOCK_TIMEOUT_FACTOR: u32 = 16;
-/// The requests for a key wait outside the rounds once one transaction has locked or latched it for this
-/// long.
+/// The requests for a key wait outside the commit rounds once one transaction has locked or latched it for
+/// this long.
 pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
 /// The pause before such a request joins the queue again. It is short enough to notice each new holder.
 pub const ROUND_BLOCKED_PAUSE: Duration = Duration::from_millis(20);
-/// How long rounds are prechecked after a request has made one fail or has failed a precheck.
+/// How long commit rounds are prechecked after a request has made one fail or has failed a precheck.
 pub const ROUND_PRECHECKED_FOR: Duration = Duration::from_secs(1);
-/// How often the node that runs the rounds checks that it knows a recent time of each group.
+/// How often the node that runs the commit rounds checks that it knows a recent time of each group.
 pub const ROUND_TIMES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// After this many failures at another node, a request joins the rounds of its own node.
+/// After this many failures at another node, a request joins the commit rounds of its own node.
 pub const ROUND_FORWARDS_MAX: u32 = 2;
-/// After this time, a pipeline starts no further round of reads or writes. The caller resubmits the rest with
-/// a new deadline.
+/// After this time, a pipeline starts no further pass of reads or segment of writes. The caller resubmits the
+/// rest with a new deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
 /// the keys are read in a transaction.
@@ -183,7 +184,7 @@ pub const ORDERED_READS_MAX: usize = 256;
 /// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller
 /// resubmits the rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
-/// Maximum rounds of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
+/// Maximum passes of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_ROUNDS_MAX: usize = 32;
 /// Factor by which a scan widens its slot range when the slots so far did not fill the page.
 pub const SCAN_WIDENING: usize = 4;
@@ -234,13 +235,12 @@ pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(30 * 86_400);
 pub const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Replaces [`DISK_CHECK_INTERVAL`] while the disk has space and the log does not grow.
 pub const DISK_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of measurements of the volume of which the largest counts. One that overlaps a purge misses
-/// files.
+/// The number of measurements of the disk space that are kept. The largest counts, because a measurement that
+/// overlaps a purge misses files.
 pub const VOLUME_SAMPLES: usize = 3;
 /// How often a write that waits for the writes in flight checks the disk again.
 pub const DISK_ADMISSION_POLL: Duration = Duration::from_millis(1);
-/// While less than this many bytes of data still fit on the volume, the values that a write copies are
-/// counted.
+/// While less than this many bytes of data still fit on the disk, the values that a write copies are counted.
 pub const DISK_COPIES_COUNTED_BELOW_BYTES: usize = 1 << 30;
 /// How long a connection waits for free memory before it reads more of a large request anyway.
 pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use crate::metadata::ClusterMetadata;
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
 /// One part in this many of a node's memory for keys is never lent to a group, so that the others can grow
-/// until the next round.
+/// until the quotas are next computed.
 const UNLENT_DIVISOR: u64 = 8;
 
 /// The data for computing each group's share of the cluster's memory.
@@ -88,7 +88,8 @@ impl<'a> MemoryShares<'a> {
 ///
 /// Keys that cannot be evicted may take a group beyond its share. The other groups must then use less than
 /// theirs, or the node would exceed its limit: each gets what it uses, plus its part of the free or missing
-/// memory. A quota never exceeds the share, because the other groups may fill theirs before the next round.
+/// memory. A quota never exceeds the share, because the other groups may fill theirs before the quotas are
+/// next computed.
 fn adjust_to_usage(groups: &[(u64, u64)]) -> Vec<u64> {
     let total = groups.iter().fold(0, |total: u64, (own, _)| total.saturating_add(*own));
     let total_used: u64 = groups.iter().map(|(_, used)| used).sum();

@@ -18,8 +18,8 @@ impl Node {
     }
 
     /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message if
-    /// this node has replicas of the keys and the values are small. A `local` read would also run a round to
-    /// keep the staleness low.
+    /// this node has replicas of the keys and the values are small. A `local` read would also start a read
+    /// round to keep the staleness low.
     pub async fn read_optimistically(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
         let Some(found) = self.inner.requests.reader.read_own_replicas(&reads).await else {
             return self.read_many(reads, deadline).await;

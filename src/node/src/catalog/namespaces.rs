@@ -127,6 +127,7 @@ impl Namespaces {
     /// and [`Self::complete_changes`].
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         let before = self.metadata.read_for_update().await?;
+
         // A deleted number is accepted, so that a client can wait for an interrupted removal.
         let deleted =
             || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..before.databases()).contains(id));
@@ -137,6 +138,7 @@ impl Namespaces {
         if id < NUMBERED_NAMESPACES && before.namespace_name(id).is_some() {
             self.check_no_user_refers_to(id).await?;
         }
+
         let removed = self.metadata.update(|metadata| {
             // After a concurrent removal, the database may belong to another namespace.
             let is_same = metadata.namespace_epochs.deleted_at(id) == before.namespace_epochs.deleted_at(id);
@@ -145,6 +147,7 @@ impl Namespaces {
             Ok(MetadataChange::write_if(exists, ()))
         });
         removed.await?;
+
         if id >= NUMBERED_NAMESPACES {
             let cleared = self.functions.update(|libraries| {
                 libraries.clear(id);
@@ -152,6 +155,7 @@ impl Namespaces {
             });
             cleared.await.map_err(partly_applied)??;
         }
+
         self.complete_changes(deadline).await
     }
 
@@ -287,6 +291,7 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
         );
         return Err(invalid_value(detail));
     }
+
     let next = metadata.databases();
     let id = db.unwrap_or(next);
     if let Some(other) = metadata.namespace_name(id) {
@@ -311,6 +316,7 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
             )),
         });
     }
+
     metadata.namespaces_created = next.max(id + 1) - NUMBERED_NAMESPACES;
     metadata.namespaces.insert(name.to_owned(), id);
     metadata.settings.entry(id).or_default();

@@ -62,6 +62,7 @@ impl Scripts {
             );
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
+
         let content = Content::Octets;
         let condition = Condition::None;
         let expiry = Expiry::AfterMs(Duration::as_millis(&SCRIPTS_LOADED_FOR) as u64);
@@ -70,6 +71,8 @@ impl Scripts {
         if user.is_empty() {
             return self.metadata.execute(set).await.map(drop);
         }
+
+        // The transaction is rejected if another node has changed the user's ledger since it was read.
         let _loading = self.loading.lock().await;
         for _ in 0..SCRIPT_LOAD_ATTEMPTS_MAX {
             let mut txn = self.charge(user, sha, bytes).await?;
@@ -78,6 +81,7 @@ impl Scripts {
                 return Ok(());
             }
         }
+
         Err(Error::not_applied(
             ErrorKind::Timeout,
             "other nodes kept loading scripts with this user; try again",
@@ -89,6 +93,7 @@ impl Scripts {
     async fn charge(&self, user: &str, sha: &str, bytes: usize) -> Result<Txn> {
         let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;
+
         let mut count = 1;
         let mut total = bytes as u64;
         let mut is_new = true;
@@ -101,6 +106,7 @@ impl Scripts {
                 .filter_map(|(_, size)| Some(u64::from_le_bytes(*size.first_chunk()?)))
                 .sum::<u64>();
         }
+
         if is_new && (count > SCRIPTS_PER_USER_MAX || total > SCRIPTS_BYTES_PER_USER_MAX) {
             let detail = format!(
                 "this user's share of the script cache is full: the limits are {SCRIPTS_PER_USER_MAX} scripts and \
@@ -108,6 +114,7 @@ impl Scripts {
             );
             return Err(Error::not_applied(ErrorKind::TooLarge, detail));
         }
+
         let unchanged = entry.map_or(Condition::Absent, |entry| Condition::Version(entry.version));
         let watched = if is_new { vec![(ledger.clone(), unchanged)] } else { Vec::new() };
         let ttl_ms = SCRIPTS_LOADED_FOR.as_millis().to_string();

@@ -73,11 +73,13 @@ impl UserSettings {
             config.acl_file.is_none() || config.acl_users.is_none(),
             "users are defined both in the configuration and in an ACL file; as in Redis, use only one of them"
         );
+
         // A new cluster has no named namespaces, but the file of an older one may mention some. They allow
         // nothing here.
         let namespace = |name: &str| Some(assumed_namespace(name));
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
+
         let options = AuthenticatorOptions {
             root,
             requires_passwords: config.auth,
@@ -177,10 +179,12 @@ impl Users {
         if self.seeds.is_empty() && record.is_empty() {
             return Ok(record);
         }
+
         let metadata = self.metadata.read_for_update().await?;
         let is_alone = metadata.nodes.len() == 1;
         let namespace = |name: &str| metadata.namespace(name).unwrap_or_else(|| assumed_namespace(name));
         let users: Vec<User> = self.seeds.iter().map(|user| user.with_namespaces(&namespace)).collect();
+
         // An empty list is more likely a missing file or variable than the wish to delete every user.
         let has_list = users.iter().any(|user| user.name() != DEFAULT_USER)
             || self.config.requirepass.is_none() && !users.is_empty();
@@ -188,6 +192,7 @@ impl Users {
         let dropped: BTreeMap<String, String> = record
             .extract_if(.., |name, _| has_list && name != DEFAULT_USER && !is_configured(name))
             .collect();
+
         let apply = |registry: &mut UserRegistry| {
             match previous {
                 None => registry.seed(&users),
@@ -200,6 +205,7 @@ impl Users {
             Ok(differing.chain(left).collect::<Vec<_>>().join(", "))
         };
         let (differing, is_changed) = self.write(apply).await?;
+
         if is_changed {
             tracing::info!("applied the users of the configuration");
         }
@@ -210,6 +216,7 @@ impl Users {
                  the configuration lacks a value. Change them with ACL SETUSER, ACL DELUSER or CONFIG SET requirepass"
             );
         }
+
         record.extend(fingerprints(&users));
         Ok(record)
     }

@@ -50,6 +50,7 @@ impl Requests {
     ) -> Result<ImportCounts> {
         let mut left = keys;
         let mut counts = ImportCounts::default();
+
         while !left.is_empty() {
             let chunks = self.import_chunks(std::mem::take(&mut left)).map_err(partly_applied)?;
             let writes = chunks.into_iter().map(async |(group, keys)| {
@@ -57,6 +58,7 @@ impl Requests {
                 let batch = Batch::new(&[&import]);
                 (group, import, self.writer.write_group(group, batch, deadline).await)
             });
+
             for (group, import, response) in join_all(writes).await {
                 match counts_of(group, response, deadline).map_err(partly_applied)? {
                     Some(ImportCounts { written, existing }) => {
@@ -70,6 +72,9 @@ impl Requests {
                     }
                 }
             }
+
+            // The remaining keys were locked or sent to the wrong group. Wait briefly for a newer slot table
+            // before sending them again.
             if !left.is_empty() {
                 self.router.await_table().await;
             }
@@ -122,6 +127,7 @@ impl Requests {
                 return Ok(ImportCounts { written: 0, existing: 1 });
             }
         }
+
         let group = self.router.group_of(key.key.slot())?;
         let ends_value = is_last(&chunk);
         let start = (sequence == 0).then(|| self.writer.imported_start(key.key.namespace(), stored_bytes));
@@ -137,6 +143,7 @@ impl Requests {
             }
             _ => return Err(transfer_lost(group)),
         }
+
         if !ends_value {
             return Ok(ImportCounts::default());
         }

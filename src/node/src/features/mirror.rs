@@ -259,10 +259,12 @@ impl Mirror<'_> {
         let mut states = Vec::with_capacity(keys.len());
         let part = if only_gone { ValuePart::Metadata } else { ValuePart::UpTo(chunk_bytes() as u64) };
         let mut bytes = 0;
+
         for _ in 0..MIRROR_TRIES_MAX {
             let left = &keys[states.len()..];
             let names = left.iter().map(|(key, _)| key);
             let found = self.read_with_stamps(names, namespaces, part.clone(), deadline).await?;
+
             let pairs = found.chunks(2).zip(left);
             for (pair, (key, deleted)) in pairs {
                 let found = match pair {
@@ -277,12 +279,14 @@ impl Mirror<'_> {
                 if !found.is_consistent() {
                     break;
                 }
+
                 states.push((key.clone(), found.state(&cluster, *deleted, only_gone)));
                 bytes += key.len() + found.entry.entry.as_ref().map_or(0, Entry::uncompressed_bytes);
                 if bytes >= MIRROR_STATES_BYTES_MAX {
                     return Ok(states);
                 }
             }
+
             if states.len() == keys.len() {
                 return Ok(states);
             }
@@ -438,11 +442,13 @@ fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, cluster: &Bytes, fro
     let here = found.rank(cluster);
     let is_here = found.entry.entry.is_some();
     let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
+
     // If the local entry came from the source and is now gone there, the deletion is newer.
     let after = |gone: u64| {
         let here = here.clone().filter(|here| is_here && here.cluster == *from && here.version <= gone)?;
         Some(StateRank { version: here.version + 1, ..here })
     };
+
     let (rank, change) = match state {
         MirroredState::Entry(rank, ..) => (rank.clone(), StampedChange::Put),
         MirroredState::Deleted(rank, gone) => (after(*gone).unwrap_or_default().max(rank.clone()), deletion),
@@ -452,6 +458,7 @@ fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, cluster: &Bytes, fro
                 .map_or(MergeStep::Ignore, |rank| MergeStep::Take(MirrorStamp { rank, change: deletion }));
         }
     };
+
     match here {
         // An entry that originated here and is no longer here has since been deleted.
         _ if change == StampedChange::Put && rank.cluster == *cluster && !is_here => MergeStep::Ignore,
@@ -476,6 +483,7 @@ fn command(
     let own_key = in_namespace(namespaces.own, key)?;
     let stamp_key = in_namespace(namespaces.stamps, key)?;
     let condition = Condition::None;
+
     let entry = match state {
         Some(MirroredState::Entry(_, entry, now_ms)) => Some((entry, *now_ms)),
         Some(_) => None,
@@ -487,6 +495,7 @@ fn command(
         Some(None) => Expiry::Never,
         left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TOMBSTONE_TTL.as_millis() as u64),
     };
+
     let change = state.map(|_| match entry {
         Some((entry, now_ms)) => {
             let key = own_key.clone();
@@ -498,6 +507,7 @@ fn command(
         }
         None => Command::Delete(Delete { key: own_key.clone(), condition }),
     });
+
     let watched = vec![(own_key, found.entry.unchanged()), (stamp_key.clone(), found.stamp.unchanged())];
     let value = stamp.to_bytes();
     let content = Content::Octets;

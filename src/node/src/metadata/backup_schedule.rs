@@ -127,6 +127,7 @@ impl BackupSchedule {
             }
             (None, None) => "no backup has been taken yet".to_owned(),
         };
+
         let waited_ms = self.last_ms.or(self.since_ms).map_or(0, |then_ms| now_ms.saturating_sub(then_ms));
         let (state, detail) = if let (Some(failed_ms), Some(error)) = (self.failed_ms, &self.error) {
             (BackupState::Failing, format!("{last}; an attempt failed {} ago: {error}", ago(failed_ms)))

@@ -209,6 +209,7 @@ impl BootstrapPlan {
         let cache_defaults =
             NamespaceSettings { eviction: Some(EvictionPolicy::INITIAL), ..Default::default() };
         let slots = SlotTable::default().balanced_among(&(1..=self.groups).collect());
+
         ClusterMetadata {
             cluster_id: self.cluster_id.clone(),
             epoch: 1,

@@ -3,7 +3,7 @@
 //! The groups are read at slightly different times, even if all their replicas are on this node. If no key
 //! has changed since the read began, the results are a snapshot as of that start. A local replica shows this
 //! without a message. Otherwise the groups are queried again. If no key has changed, the results are a
-//! snapshot as of a time between the two rounds. Keys that keep changing are read in a transaction.
+//! snapshot as of a time between the two passes. Keys that keep changing are read in a transaction.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -71,6 +71,7 @@ impl Views {
         previous: &mut Option<Fetched>,
         deadline: &mut Deadline,
     ) -> Result<Option<Entry>> {
+        // If this node has a replica of the key's group, wait briefly for it, which saves the transfer.
         let until = Instant::now() + FETCH_REPLICA_WAIT_MAX;
         while self.router.storage.replicas.get(self.router.group_of(key.slot())?).is_some()
             && Instant::now() < until
@@ -80,10 +81,12 @@ impl Views {
             }
             sleep(FETCH_REPLICA_POLL).await;
         }
+
         let base = previous.take();
         let (mut fetched, opened) =
             self.open_fetch(key, base.as_ref().map(|base| base.view.id), deadline.at()).await?;
         let Some((entry, has_base)) = opened else { return Ok(None) };
+
         let mut assembler = match base.filter(|_| has_base) {
             Some(base) => ValueAssembler::changing(base.value.clone()),
             None => ValueAssembler::new(),
@@ -99,6 +102,7 @@ impl Views {
                 break;
             }
         }
+
         fetched.value = assembler.finish().map_err(fetch_failed)?;
         let entry = fetched.value.clone().into_entry(&entry);
         *previous = Some(fetched);
@@ -146,6 +150,7 @@ impl Views {
             return Err(Declined::NotLeader(None));
         };
         self.router.admit_leading(&replica)?;
+
         let query = GroupQuery::Keys(vec![(key.clone(), ValuePart::Full)]);
         let deadline = Instant::now() + self.router.with_round_trips(READ_ATTEMPT_MAX);
         let Ok(found) = replica.reads().read(&query, LeadershipProof::Quorum, deadline).await else {
@@ -159,12 +164,14 @@ impl Views {
                 return Err(Declined::Error(error.group(group)));
             }
         };
+
         let value = Value::of(&entry);
         let base = base.and_then(|base| self.router.storage.views.take(base));
         let mut writer = match &base {
             Some(base) => ValueWriter::changes(base, value.clone(), chunk_bytes()),
             None => ValueWriter::new(value.clone(), chunk_bytes()),
         };
+
         let data = Frozen::Value { key, version: entry.version, value };
         let next_chunk =
             move |_: &Frozen, _| writer.next().ok_or_else(|| fetch_failed("it has no further chunk"));

@@ -100,6 +100,7 @@ impl Reader {
         let group = read.group;
         trace::record(|stats| stats.group = Some(group));
         let is_local = read.consistency == Consistency::Local;
+
         let found = match &self.router.storage.replicas.get(group) {
             Some(replica) if is_local => self.read_monotonic(replica, read).await,
             Some(replica) if self.admit_read(replica, read).is_ok() => {
@@ -114,6 +115,8 @@ impl Reader {
         if let Some(found) = found {
             return Ok(found);
         }
+
+        // The first choice has not served the read, so let the router try the group's replicas.
         let has_timed_out = &AtomicBool::new(false);
         let attempt = |node| async move {
             let reached = self.monotonic.reached(group);
@@ -157,6 +160,7 @@ impl Reader {
         if self.router.check_log(read.group).is_err() || !self.knows_its_slots(replica) {
             return None;
         }
+
         // A replica that is still being added, or was just removed, may be unable to bound its staleness. The
         // node then forwards the read, as it does without a replica.
         let is_unlisted = |metadata: &ClusterMetadata| {
@@ -166,12 +170,15 @@ impl Reader {
         {
             return None;
         }
-        // The next script on the same keys would conflict with its predecessor, so it reads at the leader.
+
+        // The replica has yet to apply a prepare of this node. A script that read it would conflict with the
+        // previous script on the same keys, so it reads at the leader.
         if matches!(&read.query, GroupQuery::Keys(keys) if matches!(keys.first(), Some((_, ValuePart::Speculative))))
             && self.group_times.is_ahead_of(replica)
         {
             return None;
         }
+
         let reached = self.monotonic.reached(read.group);
         let found = self.read_local(replica, &read.query).await;
         let is_admitted =
@@ -192,9 +199,11 @@ impl Reader {
         if node == self.router.id {
             return attempt_of(self.read_from_replica(read, attempt_deadline).await);
         }
+
         let read = GroupRead { timeout_ms: millis_until(attempt_deadline), ..read.clone() };
         let body = rpc::put_read(&read, trace::current_trace().as_deref());
         let started = Instant::now();
+
         let mut call = pin!(self.router.call_unless_failed(node, rpc::READ, body, left(deadline)));
         let mut wait = left(attempt_deadline);
         let response = loop {
@@ -211,7 +220,8 @@ impl Reader {
             wait = LEADER_CHECK_INTERVAL;
         };
         record_forwarded(started);
-        // Decoding a collection copies it.
+
+        // Decoding a collection copies it, so a large response is decoded off the event loop.
         let is_large = response.as_ref().is_ok_and(|response| response.len() > HEAVY_STRING_BYTES);
         let decode = move || response.map(|response| rpc::forwarded(response, rpc::response));
         // Reads have no side effects, so any failure can be retried on another node.

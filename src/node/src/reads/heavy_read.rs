@@ -140,6 +140,7 @@ impl Views {
     ) -> Result<()> {
         let mut bytes = 0;
         let mut count = 0;
+
         for ((_, part), lookup) in keys.iter().zip(found.iter_mut()) {
             if let Lookup::Hit(entry) = lookup {
                 if let Some(DeferredRead::Range(key, selection)) = entry.deferred() {
@@ -153,11 +154,13 @@ impl Views {
                     count += 1;
                     break;
                 }
+
                 if let ValuePart::Call(call) = part {
                     entry.execute_deferred(call);
                 }
                 bytes += entry.uncompressed_bytes();
             }
+
             if bytes > READ_RESPONSE_BYTES_MAX && count > 0 {
                 break;
             }
@@ -170,6 +173,7 @@ impl Views {
             }
             count += 1;
         }
+
         found.truncate(count);
         Ok(())
     }

@@ -98,7 +98,7 @@ impl Reader {
     /// Returns the next page of keys that begin with `prefix`.
     ///
     /// Slots are scanned in order, so only the groups that contribute to the page are queried. The first
-    /// round covers the estimated number of slots for one page, and each further round covers more.
+    /// query covers the estimated number of slots for one page, and each further query covers more.
     pub(crate) async fn scan(&self, scan: Scan, prefix: &[u8], deadline: Instant) -> Result<ScanPage> {
         let from = Position::from_number(scan.cursor).ok_or_else(|| {
             Error::of_read(
@@ -111,10 +111,12 @@ impl Reader {
             (Scope::All, Some(slot)) => Scope::Slot(slot),
             (scope, _) => scope,
         };
+
         let limit = scan.limit.clamp(1, SCAN_KEYS_MAX);
         let mut page = PageBuilder::default();
         let mut position = Some(from);
         let mut slots = self.slots_of_keys(limit, from.slot());
+
         for _ in 0..SCAN_ROUNDS_MAX {
             let Some(from) = position else { break };
             let remaining = limit - page.rows.len();
@@ -129,14 +131,17 @@ impl Reader {
                     values: scan.values,
                 })
             };
+
             let range = QueryRange { scope, from: from.slot(), slots, groups_max: SCAN_GROUPS_MAX };
             let (seen, end) = self.read_all(range, scan.consistency, walk, deadline).await?;
             position = page.add(seen, end, remaining);
+
             if page.rows.len() >= limit || page.value_bytes() >= SCAN_BYTES_MAX {
                 break;
             }
             slots = slots.saturating_mul(SCAN_WIDENING);
         }
+
         page.finish(position).map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))
     }
 

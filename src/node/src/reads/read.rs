@@ -40,8 +40,9 @@ impl Reader {
         self.read_at_least(reads, reads.len(), deadline).await
     }
 
-    /// Like [`Self::read_many`] for the first `required` reads. The results end before the first of the
-    /// others that is not done once they are as large as one response of a group.
+    /// Like [`Self::read_many`] for the first `required` reads. The other reads are optional: once the
+    /// results are as large as one response of a group, they end before the first optional read that is not
+    /// done.
     pub(crate) async fn read_at_least(
         &self,
         reads: &[Read],
@@ -98,11 +99,13 @@ impl Reader {
         results.resize_with(reads.len(), || None);
         let mut missing = usize::MAX;
         let mut charge = current_client_buffer();
+
         while let left @ 1.. = results.iter().filter(|result| result.is_none()).count() {
             // Retry truncated responses immediately. Without any progress, wait for a newer slot table.
             if replace(&mut missing, left) == left {
                 self.router.await_table().await;
             }
+
             // Charge the results so far to the client's buffer: they stay in memory during retries.
             let bytes: usize = results.iter().flatten().flatten().map(|found| self.result_bytes(found)).sum();
             if let Some(charge) = &mut charge {
@@ -115,6 +118,7 @@ impl Reader {
                 }
                 break;
             }
+
             let sorted = self.sort_reads(reads, &mut results);
             let requests = sorted.iter().map(|((group, _), (own, _))| self.read_keys(*group, own, deadline));
             for ((_, indexes), found) in sorted.values().zip(join_all(requests).await) {
@@ -123,6 +127,7 @@ impl Reader {
                 }
             }
         }
+
         results.into_iter().map_while(identity).collect()
     }
 
@@ -202,6 +207,7 @@ impl Reader {
         if may_be_stale && self.group_times.is_ahead_of(&replica) {
             return Vec::new();
         }
+
         trace::record(|stats| stats.group = Some(group));
         replica.reads().read_at_once(
             reads,
@@ -287,6 +293,7 @@ fn take_results(
         let error = Error::of_read(ErrorKind::Internal, "internal error: unexpected response to a read");
         return vec![Err(error.group(group)); reads.len()];
     };
+
     let mut results = Vec::with_capacity(lookups.len());
     for (read, lookup) in reads.iter().zip(lookups) {
         if read.consistency == Consistency::Local
@@ -296,6 +303,7 @@ fn take_results(
             results.push(Err(too_stale(*staleness_ms, allowed).group(group)));
             continue;
         }
+
         let entry = match replace(lookup, Lookup::Miss) {
             Lookup::Hit(entry) => Some(entry),
             Lookup::Miss => None,

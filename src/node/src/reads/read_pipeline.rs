@@ -2,7 +2,7 @@
 //!
 //! A key that has not changed since the reads began is as good as read at that moment. The first key that has
 //! changed was read at some later time, and so were the keys of the same group that directly follow it. The
-//! remaining reads may have happened earlier, so they are repeated. Each round therefore completes at least
+//! remaining reads may have happened earlier, so they are repeated. Each pass therefore completes at least
 //! one read, regardless of concurrent writes.
 
 use std::iter::repeat_with;
@@ -28,9 +28,10 @@ impl Reader {
         let mut bytes = 0;
         let mut rounds = 0;
         let started = Instant::now();
+
         while results.len() < reads.len() {
             let required = required.saturating_sub(results.len());
-            // Slow rounds must not add up to a timeout.
+            // Stop after a time slice, so that several slow passes do not add up to a timeout.
             let is_late = rounds > 0 && started.elapsed() >= PIPELINE_TIME_SLICE;
             let is_full = match required {
                 0 => is_late || bytes >= READ_RESPONSE_BYTES_MAX || rounds >= ORDERED_READ_ROUNDS_MAX,
@@ -40,6 +41,7 @@ impl Reader {
                 results.extend(repeat_with(|| Err(too_many_bytes())).take(required));
                 break;
             }
+
             let next = self.next_round(&reads[results.len()..]);
             // The reads of one group are in order anyway, unless they are retried.
             let has_one_group =
@@ -48,12 +50,14 @@ impl Reader {
             let mut found = self.read_at_least(next, required, deadline).await;
             self.revisions.learn(&found);
             let is_cut = found.len() < next.len();
+
             let count = count_in_order(&found, |at, found| {
                 starts.get(at).is_some_and(|start| self.is_unchanged(start, &next[at].key, found))
             });
             if results.is_empty() && count == reads.len() {
                 return found;
             }
+
             found.truncate(count);
             bytes += found.iter().flatten().map(|found| self.result_bytes(found)).sum::<usize>();
             rounds += 1;
@@ -65,7 +69,7 @@ impl Reader {
         results
     }
 
-    /// Returns the reads of the next round. It never ends between two keys of one group, which may belong to
+    /// Returns the reads of the next pass. It never ends between two keys of one group, which may belong to
     /// one command.
     fn next_round<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
         let group_of = |at: usize| self.router.group_of(reads[at].key.slot()).ok();

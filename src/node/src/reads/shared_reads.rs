@@ -94,7 +94,8 @@ impl SharedReads {
     }
 
     /// Returns a read index from a request that is created after this call, and the leader's result of an
-    /// encoded query. Either of these byte strings is empty if there is none.
+    /// encoded query. `query` is empty if the read has none, and the result is empty if the leader has not
+    /// executed it.
     pub(super) async fn confirm(
         &self,
         leader: NodeId,
@@ -124,10 +125,13 @@ async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec
     } else {
         execution.close()
     };
-    // The router waits for the next leader instead.
+
+    // Send nothing to an unresponsive leader. The reads fall back to the router, which waits for the next
+    // leader.
     if router.is_unresponsive(leader) {
         return;
     }
+
     let replicas = &router.storage.replicas;
     let body = wire::encode(|out| {
         for WaitingGroup { group, is_lease, query_count, queries } in &groups {
@@ -137,6 +141,7 @@ async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec
             out.extend_from_slice(queries);
         }
     });
+
     let timeout = router.with_round_trips(READ_ATTEMPT_MAX).min(left(deadline));
     let Ok(response) = router.call_unless_failed(leader, rpc::SHARED_READS, body, timeout).await else {
         return;
@@ -144,14 +149,17 @@ async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec
     let read =
         |input: &mut Decoder| groups.iter().map(|waiting| confirmed(input, waiting.query_count)).collect();
     let Ok::<Vec<_>, _>(responses) = wire::decode(response, read) else { return };
+
     for (waiting, confirmed) in groups.iter().zip(&responses) {
         match (replicas.get(waiting.group), confirmed) {
             (Some(replica), Some(confirmed)) => replica.reads().learn_commit(&confirmed.read_index),
-            // The node may have lost its quorum without knowing it, so the reads first ask another replica.
+            // The presumed leader may have lost its quorum without knowing it. Forget it, so that the reads
+            // try another replica first.
             (None, None) => router.cache_leader(waiting.group, None),
             _ => {}
         }
     }
+
     execution.complete(responses);
 }
 

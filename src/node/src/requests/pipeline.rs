@@ -1,8 +1,8 @@
 //! Executes the commands of a pipeline in program order (`docs/design/pipelines.md`).
 //!
 //! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment
-//! is one proposal if its keys are in one group, and otherwise one cross-group transaction. Without an order
-//! across groups, the commands of each group are a pipeline of their own.
+//! is one proposal if its keys are in one group, and otherwise one cross-group transaction. If the commands
+//! need no order across groups, those of each group form a separate pipeline, and these run concurrently.
 
 use std::collections::BTreeMap;
 use std::convert::identity;
@@ -45,15 +45,17 @@ struct Segment {
     bytes: usize,
 }
 
-/// What limits the memory of a pipeline's replies.
+/// How a pipeline limits the memory that its replies use.
 #[derive(Debug, Clone, Copy)]
 enum ReplyLimit<'a> {
-    /// The pipeline stops, also at the end of its time slice. The caller submits the rest again.
+    /// The pipeline stops when its replies reach the size limit or its time slice ends. The caller then
+    /// submits the remaining commands again.
     Stop,
-    /// The remaining commands fail. The counter has the bytes of the replies from all groups.
+    /// When the replies reach the size limit, the remaining commands fail. The counter sums the bytes of the
+    /// replies from all groups.
     Refuse(&'a AtomicUsize),
-    /// The replies count towards the client's memory, like the output buffer in Redis. The client could not
-    /// resume, because later commands have taken effect in other groups.
+    /// The replies count towards the client's memory, like the output buffer in Redis. The pipeline cannot
+    /// stop and resume instead, because later commands may already have taken effect in other groups.
     ChargeClient,
 }
 
@@ -80,8 +82,9 @@ impl Requests {
             (false, None) => ReplyLimit::Stop,
         };
 
-        // If a command must be retried, its group holds back the later commands of the same proposal. Writes
-        // that are acknowledged early belong to no proposal, so they could overtake it.
+        // If a command must be retried, its group also rejects the later commands of the same request, which
+        // keeps their order. Writes with asynchronous acknowledgement have no proposal id, so they could
+        // overtake the retried command. An ordered pipeline therefore always waits for the commit.
         let acknowledge = if is_unordered { acknowledge } else { Acknowledge::AfterCommit };
 
         let mut results = if let Some(by_group) = by_group {
@@ -201,7 +204,8 @@ impl Requests {
                     fail_pending(&mut results, &too_many_reply_bytes(reply_bytes));
                     break;
                 }
-                // A log entry takes only a few expensive commands, so a long pipeline needs many.
+                // A log entry takes only a few expensive commands, so a long pipeline needs many entries. The
+                // time of a segment that made progress therefore does not count against the deadline.
                 _ if has_progressed => deadline.exclude(segment_started_at.elapsed()),
                 _ => {}
             }
@@ -213,8 +217,8 @@ impl Requests {
 
     /// Returns the indexes of each group's commands, if there are several groups and no command spans them.
     fn divide_by_group(&self, writes: &[Command]) -> Option<Vec<Vec<usize>>> {
-        // With two versions of the slot table, two writes to one key could go to different groups at the same
-        // time.
+        // All commands are routed with one version of the slot table. With two versions, two writes to one
+        // key could go to different groups at the same time.
         let metadata = self.router.metadata()?;
         let mut by_group: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
         for (index, write) in writes.iter().enumerate() {
@@ -223,8 +227,9 @@ impl Requests {
         (by_group.len() > 1).then(|| by_group.into_values().collect())
     }
 
-    /// Returns whether the settings relax the order of these writes. Those that return stored data are
-    /// excluded, because large replies would interrupt them at a different command in each group.
+    /// Returns whether the settings allow these writes to take effect in any order across groups. That is
+    /// never so if one returns stored data, because the limit on the size of replies would then stop each
+    /// group at a different command.
     fn may_reorder(&self, writes: &[Command]) -> bool {
         mutant!(ReorderPipeline => return true);
         let is_exempt = |metadata: &ClusterMetadata| {
@@ -257,7 +262,10 @@ impl Requests {
                 }
             }
             let txn = Txn::new(Vec::new(), commands);
-            // A round is sent by another task, which cannot check the names that this request has resolved.
+
+            // Another task sends a shared commit round, and that task cannot check whether the namespace
+            // names that this request has resolved are still valid. A request that uses names therefore gets
+            // its own transaction.
             let work = if uses_names() { Work::Txn(&txn) } else { Work::Shared(&txn) };
             match self.coordinator.commit(work, CommitOptions::default(), deadline).await {
                 Ok(WriteOk { group, time_ms, reply: Reply::Many(replies) }) => {
@@ -277,12 +285,14 @@ impl Requests {
                 }
                 Ok(_) => match retry_size(indexes.len(), BatchFault::OverBudget) {
                     Some(smaller) => return Some(smaller),
-                    // On its own, a transaction has a larger budget.
+                    // The segment has only one command. In a transaction of its own, it has a larger budget
+                    // than in a shared commit round.
                     None => alone().await,
                 },
                 Err(error) => Err(error),
             }
         };
+
         match result {
             Ok(written) => results[indexes[0]] = Some(Ok(written)),
             Err(error) if should_reroute(&error, deadline) => self.router.await_table().await,
@@ -308,10 +318,11 @@ impl Requests {
     ) -> Option<usize> {
         let needs_group =
             |write: &Command| write.keys().any(|key| self.router.group_of(key.slot()).ok() == error.group);
+
         match error.kind {
             _ if error.outcome == Some(Outcome::Unknown) => fail_pending(results, &after_unknown_outcome()),
-            // Only the commands for that group fail. A multiplexing client has unrelated ones in the same
-            // pipeline.
+            // Only the commands for the unavailable group fail, and the others are sent again, because a
+            // multiplexing client puts unrelated commands into one pipeline.
             _ if self.is_outage(&error) => {
                 let mut resent = 0;
                 for (index, result) in results.iter_mut().enumerate().skip(segment.start) {
@@ -322,12 +333,13 @@ impl Requests {
                         resent += 1;
                     }
                 }
-                // The cause may be a lock that waits for the group. Halving isolates the command that needs
-                // it.
+                // A command without a key in that group may still cause the failure, if its key is locked by
+                // a transaction that waits for the group. Halving the segment isolates that command.
                 return (resent > 0).then(|| usize::div_ceil(resent, 2));
             }
-            // The deadline is near, so later commands would only get an unknown outcome. After a full disk,
-            // the caller may repeat the reads, which it could not if later writes had taken effect.
+            // All remaining commands fail. After the first three errors the deadline is near, so they would
+            // only get an unknown outcome. After `DiskFull`, the caller may repeat the refused reads, which
+            // would be wrong if later writes had taken effect.
             ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving | ErrorKind::DiskFull => {
                 fail_pending(results, &error);
             }
@@ -338,6 +350,7 @@ impl Requests {
                     |&index: &usize| writes[index].growth() == Growth::Data && needs_group(&writes[index]);
                 let (causes, others): (Vec<usize>, Vec<usize>) =
                     segment.filter(has_failed).partition(needs_memory);
+
                 let smaller = if causes.is_empty() {
                     Some(retry_size(others.len(), BatchFault::Refused)?)
                 } else {
@@ -387,9 +400,10 @@ fn next_segment(
     let mut segment = Segment::default();
     // The number of leading commands that are known to fit into a cross-group transaction.
     let mut joinable = 0;
-    // Each run of consecutive commands in one group, with its start. A command that spans groups has no
-    // group.
+    // Each run of consecutive commands in one group: the group, and the offset in the segment at which the
+    // run begins. The group is `None` for a command that spans groups.
     let mut runs: Few<(Option<GroupId>, usize)> = Few::new();
+
     for index in pending {
         let write = &writes[index];
         let is_first = segment.indexes.is_empty();
@@ -398,8 +412,11 @@ fn next_segment(
             Err(error) if is_first => return Err(error),
             Err(_) => break,
         };
+
         let bytes = segment.bytes + write.total_bytes();
         let fits = bytes <= BATCH_BYTES_TARGET;
+        // A command in the segment's only group simply joins it. Any other command makes the segment a
+        // cross-group transaction, which all of its commands must allow.
         match group {
             Some(group) if is_first => segment.groups.push(group),
             Some(group) if fits && segment.groups[..] == [group] => {}
@@ -421,13 +438,16 @@ fn next_segment(
                 }
             }
         }
+
         if group.is_none() || runs.last().is_none_or(|run| run.0 != group) {
             runs.push((group, segment.indexes.len()));
         }
         segment.indexes.push(index);
         segment.bytes = bytes;
     }
-    // Two proposals in a row take no longer than a transaction, and lock nothing.
+
+    // If the segment has just two runs, keep only the first. Two proposals in a row take no longer than a
+    // transaction, and they lock nothing.
     if let [(Some(group), _), (Some(_), second)] = runs[..] {
         segment.indexes.truncate(second);
         segment.groups = Few::from_buf([group]);
@@ -443,8 +463,8 @@ fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few
     txn.commands.iter().map(group_of).collect()
 }
 
-/// Returns whether a command behaves the same as part of a larger transaction. The conditions of a
-/// transaction would reject all other commands too.
+/// Returns whether a command behaves the same as part of a larger transaction. A transaction with conditions
+/// does not, because a failed condition would reject all other commands too.
 fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
         Command::Txn(txn)
@@ -457,9 +477,9 @@ fn can_join_txn(command: &Command) -> bool {
     commands.iter().all(|command| command.can_be_nested() && !command.may_be_too_costly())
 }
 
-/// Finds the first command that was refused for lack of space although it needs none. It is never one that
-/// precedes a write that may have taken effect, because its repetition would then observe or overwrite that
-/// write.
+/// Finds the first command that was refused for lack of memory or disk space although it stores no data, so
+/// that the caller can repeat it. Only commands after the last write that may have taken effect qualify,
+/// because the repetition of an earlier one would observe or overwrite that write.
 fn first_refused_for_others(writes: &[Command], results: &[Result<WriteOk>]) -> Option<usize> {
     let may_have_written = |(command, result): (&Command, &Result<WriteOk>)| {
         !result.as_ref().is_err_and(|error| error.outcome == Some(Outcome::NotApplied))

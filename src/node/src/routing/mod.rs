@@ -106,6 +106,7 @@ impl Router {
                     Error::not_applied(ErrorKind::Moving, format!("group {group} was removed")).group(group)
                 );
             }
+
             let last_seen;
             let led_by = self.storage.replicas.get(group).and_then(|replica| replica.status().last_leader());
             let is_down = self.is_down(group);
@@ -123,12 +124,14 @@ impl Router {
                 },
                 None => last_seen = "no leader is known".to_owned(),
             }
+
             tried += 1;
             if tried == OUTAGE_ATTEMPTS {
-                // A data group may have been removed or moved. If the meta group is unavailable, a peer may
-                // still have a change that this node lacks.
+                // Repeated failures suggest outdated metadata: the data group may have been removed or moved.
+                // Even if the meta group is unavailable, a peer may have a change that this node lacks.
                 self.metadata.request_fetch();
             }
+
             if Instant::now() + ROUTE_PAUSE >= deadline {
                 return Err(no_leader(group, &last_seen));
             }
@@ -138,10 +141,11 @@ impl Router {
                 return Err(Error::not_applied(ErrorKind::NotReady, "the node has stopped").group(group));
             }
             if is_down && tried >= OUTAGE_ATTEMPTS {
-                // A caller that repeats its request at once must not spin.
+                // Pause before failing, so that a caller that repeats its request at once does not spin.
                 tokio::time::sleep(ROUTE_PAUSE).await;
                 return Err(self.outage_error(group));
             }
+
             // Follow the first hints immediately, then back off, in case two nodes redirect to each other.
             if !is_down && (tried > 2 || self.cached_leader_if_responsive(group).is_none()) {
                 self.pause_for_leader(group, led_by).await;
@@ -189,7 +193,8 @@ impl Router {
         others.get(tried % others.len().max(1)).copied()
     }
 
-    /// Checks leadership first, so that requests are redirected regardless of local disk and memory.
+    /// Redirects a request unless this replica leads a group that is not down. Callers check this first, so
+    /// that a follower redirects requests regardless of its own disk and memory.
     pub(crate) fn admit_leading(&self, replica: &Group) -> Result<(), Declined> {
         if !replica.leads() || self.is_down(replica.id()) {
             return Err(Declined::NotLeader(replica.status().leader().filter(|&leader| leader != self.id)));

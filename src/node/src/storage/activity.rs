@@ -1,4 +1,4 @@
-//! Whether the node is active or idle. Background tasks that examine the node's state in rounds, such as
+//! Whether the node is active or idle. Background tasks that examine the node's state periodically, such as
 //! snapshots, eviction and reconciliation, wait while nothing changes that state.
 
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl Activity {
         let _ = timeout(IDLE_CHECK_INTERVAL, self.is_idle.subscribe().wait_for(|is_idle| !is_idle)).await;
     }
 
-    /// Waits for a task's next round: for `interval`, and then as [`Self::resumed`] does.
+    /// Waits for a task's next iteration: for `interval`, and then as [`Self::resumed`] does.
     pub async fn next_round(&self, interval: Duration) {
         sleep(interval).await;
         self.resumed().await;

@@ -146,7 +146,8 @@ impl DiskMonitor {
         probe(&self.dir).ok().map(|free| free.saturating_sub(self.withheld_bytes))
     }
 
-    /// Measures the space that the node has. Another program or a resized volume changes it.
+    /// Measures the disk space that the node has. It changes when another process writes to the disk, or when
+    /// the disk is resized.
     pub(super) async fn measure_volume(&self) {
         let dir = self.dir.clone();
         let Ok(used) = blocking::run(move || used_bytes(&dir)).await else { return };
@@ -315,10 +316,13 @@ impl Storage {
         let deps = self.replicas.deps();
         let mut checks_without_dir = 0;
         let mut written_before = 0;
+
         loop {
             self.poll_disk();
-            // A follower admits no writes, and this is its only task that runs often while the log grows.
+            // Admission checks the heap's fragmentation only on a leader. On a follower, this is the only
+            // task that runs often while the log grows, so it checks too.
             self.check_gaps();
+
             let log_failure =
                 deps.log.health().err().map(|error| format!("the log cannot be written any more: {error}"));
             // Require two consecutive failures, and skip the check while the identity file is being replaced:
@@ -330,10 +334,12 @@ impl Storage {
                 self.fail(why);
                 return;
             }
+
             if let Err(error) = deps.snapshots.health() {
                 self.fail(format!("snapshots cannot be written any more: {error}"));
                 return;
             }
+
             let written = deps.log.stats().written_bytes;
             let is_idle = written == written_before
                 && checks_without_dir == 0

@@ -26,7 +26,7 @@ impl DataSizes {
         disk_bytes_for(self.largest_map)
     }
 
-    /// Returns the volume that holds a snapshot of each group, the next snapshot and the smallest log.
+    /// Returns the disk space needed for a snapshot of each group, the next snapshot and the smallest log.
     pub(super) fn volume_needed(&self, plan: &DiskPlan) -> u64 {
         disk_bytes_for(self.all_maps.max(self.snapshots)) + self.next_snapshot_bytes() + plan.overhead_bytes
     }

@@ -202,6 +202,8 @@ impl FrozenViews {
     pub(crate) fn enforce_limits(&self, config: &Config, map_of: impl Fn(GroupId) -> Option<SharedMap>) {
         let Some(_measuring) = self.measuring.try_lock() else { return };
         let views = self.views.lock().clone();
+
+        // Clients' views of the same version of a key share their memory, so they are measured once.
         let mut measured: BTreeMap<(Option<&Key>, u64), Sharing> = BTreeMap::new();
         for (&id, (view, last_used)) in &views {
             if view.purpose != Purpose::Migration && last_used.elapsed() >= FROZEN_VIEW_IDLE_TIMEOUT {
@@ -220,6 +222,7 @@ impl FrozenViews {
             };
             measured.entry(identity).or_insert_with(measure).ids.push(id);
         }
+
         let mut measured: Vec<Sharing> = measured.into_values().collect();
         measured.sort_by_key(|sharing| Reverse(sharing.bytes));
         let retained_max = config.memory_plan().retained_bytes;
@@ -228,6 +231,7 @@ impl FrozenViews {
             (Purpose::Backup, retained_max),
             (Purpose::Migration, u64::MAX),
         ];
+
         let mut total = 0;
         for (purpose, bytes_max) in limits {
             let of_purpose = measured.iter().filter(|sharing| sharing.purpose == purpose);
@@ -243,6 +247,7 @@ impl FrozenViews {
             }
             total += bytes;
         }
+
         self.retained_bytes.store(total, Ordering::Relaxed);
     }
 }

@@ -121,7 +121,7 @@ pub struct Storage {
     /// Notified when a replica has been repaired from a peer's snapshot.
     pub repaired: Notify,
     pub(crate) failure: watch::Sender<Option<String>>,
-    /// The nodes that this node waits for while it has no cluster, as of its last round of probes.
+    /// The nodes that this node waits for while it has no cluster, as of the last time that it probed them.
     pub bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
     /// Whether the node has stopped in a process that continues. Its remaining requests then end early.
@@ -454,6 +454,7 @@ impl Storage {
             let wait = wait.unwrap_or_else(|| "contacting its seeds".to_owned());
             return format!("this node is not part of a cluster yet: {wait}");
         }
+
         let describe = |(node, addr): (NodeId, String)| match self.transport.health(node) {
             Some(health) if health.state == PeerState::Alive => {
                 format!("node {node} at {addr} (it is up, but the connection to it is not established)")
@@ -467,6 +468,7 @@ impl Storage {
         } else {
             format!("; it does not reach {}", named.join(", "))
         };
+
         if let Some(first) = self.pending_recovery().and_then(|recovery| recovery.survivors.first().copied())
         {
             return format!(

@@ -116,6 +116,7 @@ impl Policy {
         if stats.corrupt && !paused && stats.waited >= pause_after(CORRUPT_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
+
         if stats.in_flight || (stats.new_bytes == 0 && !self.reclaims_disk(stats)) {
             return None;
         }
@@ -127,6 +128,7 @@ impl Policy {
         if paused {
             return None;
         }
+
         let mut bytes = self.threshold(stats.snapshot_bytes);
         let mut changes = self.changes(stats.keys);
         if stats.filling {
@@ -135,6 +137,7 @@ impl Policy {
             changes *= SNAPSHOT_FILLING_FACTOR;
         }
         let bytes = bytes.min(stats.headroom_bytes.saturating_add(stats.new_bytes) / 2).max(self.log);
+
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
         let has_halved = stats.map_bytes < stats.snapshot_bytes / 2;

@@ -149,12 +149,14 @@ impl Storage {
                 () = self.activity.next_round(SNAPSHOT_CHECK_INTERVAL) => {}
                 () = self.disk.needs_purge.notified() => {}
             }
+
             let groups = self.replicas.all();
             let filling = grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN;
             let policy = self.snapshot_policy();
             self.forget_closed(&groups);
             self.measure_snapshots().await;
             self.disk.measure_volume().await;
+
             let mut due: Vec<DueSnapshot<'_>> = Vec::new();
             for group in &groups {
                 group.snapshots().purge_up_to_snapshot(policy.retained_bytes()).await;
@@ -169,6 +171,7 @@ impl Storage {
                 let reclaims_disk = policy.reclaims_disk(&stats);
                 due.extend(urgency.map(|urgency| DueSnapshot { group, urgency, reclaims_disk }));
             }
+
             due.sort_by(|one, other| other.urgency.total_cmp(&one.urgency));
             for DueSnapshot { group, reclaims_disk, .. } in due {
                 // A failure is logged, and the policy schedules the next attempt.
@@ -180,12 +183,13 @@ impl Storage {
                 }
                 group.snapshots().purge_up_to_snapshot(retained_bytes).await;
             }
+
             self.purge_retained_log(&groups).await;
         }
     }
 
-    /// Gives up the entries that are kept for lagging followers, if the log stays at its limit although it
-    /// was purged.
+    /// Purges the entries that are kept for lagging followers, if the log stays at its limit after the
+    /// ordinary purge.
     async fn purge_retained_log(&self, groups: &[Arc<Group>]) {
         let log = &self.replicas.deps().log;
         if !log.is_at_space_limit() {
@@ -199,14 +203,16 @@ impl Storage {
         }
     }
 
-    /// Adapts the rates of snapshot transfers and of writers, and gives up the log of a follower when the
-    /// disk is full. Never returns. It is separate from [`Self::take_snapshots`], which may wait for minutes.
+    /// Adapts the rates of snapshot transfers and of writers, and stops retaining the log for a follower when
+    /// the disk is full. Never returns. It is separate from [`Self::take_snapshots`], which may wait for
+    /// minutes.
     pub async fn pace_transfers(self: Arc<Self>) {
         let deps = self.replicas.deps();
         let mut measured_at = Instant::now();
         let mut written_before = deps.log.stats().written_bytes;
         loop {
             self.activity.next_round(PACE_INTERVAL).await;
+
             let now = Instant::now();
             let written = deps.log.stats().written_bytes;
             deps.snapshot_throttle.adapt(
@@ -216,6 +222,7 @@ impl Storage {
             );
             measured_at = now;
             written_before = written;
+
             let policy = self.snapshot_policy();
             let headroom_bytes = self.disk.state().log_headroom_bytes;
             for group in self.replicas.all() {
@@ -256,6 +263,7 @@ impl Storage {
         let now = Instant::now();
         // Stagger the snapshots of groups that were opened at the same time.
         let opened = now.checked_sub(spread).unwrap_or(now);
+
         let map_bytes = group.map().read().bytes();
         let taken = self.snapshots.last(group.id(), map_bytes, opened);
         let [log_bytes, new_bytes] = group.snapshots().log_bytes_and_new();

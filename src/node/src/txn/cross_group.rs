@@ -80,6 +80,7 @@ impl Coordinator {
         };
         keys.sort_unstable();
         keys.dedup();
+
         let read = |key: &Key| Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnlessLarge);
         let reads: Vec<Read> = keys.iter().map(read).collect();
         let found = self
@@ -89,6 +90,7 @@ impl Coordinator {
             .into_iter()
             .collect::<Result<Vec<ReadOk>>>();
         let found = found.map_err(not_applied)?;
+
         let mut scratch = optimistic.begin_attempt(found.first().map_or(0, |found| found.time_ms));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
@@ -103,6 +105,7 @@ impl Coordinator {
                 // If the collection is gone, the version that was read makes the commit fail.
                 unchanged = found.entry.as_ref().map_or(unchanged, |entry| Condition::Version(entry.version));
             }
+
             watched.push((key.clone(), unchanged));
             scratch.add(&key, found.entry, found.time_ms);
         }

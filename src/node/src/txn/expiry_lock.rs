@@ -62,6 +62,7 @@ impl Coordinator {
         for key in keys {
             by_group.entry(self.router.group_of(key.slot())?).or_default().push(key.clone());
         }
+
         let id = TxnId(random::bits128());
         let lock = ExpiryLock {
             resolver: self.resolver.clone(),
@@ -69,6 +70,7 @@ impl Coordinator {
             groups: by_group.keys().copied().collect(),
             _active: self.resolver.active.begin(id),
         };
+
         let mut entries = Vec::with_capacity(keys.len());
         for (group, keys) in by_group {
             let get = |key: &Key| Command::Get(Get { key: key.clone(), part: ValuePart::UnlessLarge });
@@ -76,6 +78,7 @@ impl Coordinator {
             let lock = Batch::new(&[Command::Prepare(Prepare::lock(id, txn))]).with_latch(Some(latches.id));
             let Ok(mut prepared) = self.writer.write_group(group, lock, deadline).await else { continue };
             let Some(Reply::Many(replies)) = prepared.replies.pop() else { continue };
+
             for (key, reply) in keys.into_iter().zip(replies) {
                 let Reply::Found(Some(entry)) = reply else { continue };
                 let Ok(entry) = entry.decompressed() else { continue };

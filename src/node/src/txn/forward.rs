@@ -1,4 +1,4 @@
-//! Sends an unconditional cross-group write to the node that runs the rounds, exactly once
+//! Sends an unconditional cross-group write to the node that runs the commit rounds, exactly once
 //! (`docs/design/transactions.md`).
 //!
 //! The request has a proposal id in each of its groups, under which that group stores its replies at the
@@ -42,8 +42,8 @@ impl Coordinator {
         leader.filter(is_usable).or_else(first).unwrap_or(router.id)
     }
 
-    /// Commits a request in a round. After several `failures` it stays here, because the other node may not
-    /// reach its groups.
+    /// Commits a request in a commit round. After several `failures`, the request joins this node's own
+    /// rounds, because the other node may be unable to reach its groups.
     pub(super) async fn submit(
         &self,
         shares: &Arc<Shares>,
@@ -91,9 +91,9 @@ impl Coordinator {
         recover(shares, &proposals, deadline).await
     }
 
-    /// Returns if a node is late and no longer runs the rounds. It may be cut off from all nodes but this
-    /// one. Leaving a node that is only busy would fence the request, and so abort the round of all the
-    /// others.
+    /// Returns once `node` is late and no longer runs the commit rounds. It may be cut off from all nodes but
+    /// this one. A node that is only busy is not abandoned, because that would fence the request, and so
+    /// abort the round with all its other requests.
     async fn await_replacement(&self, node: NodeId) {
         loop {
             sleep(self.round_overdue()).await;

@@ -58,8 +58,8 @@ use crate::{Acknowledge, WriteOk};
 pub(crate) enum Work<'a> {
     /// A transaction of which each command has its keys in one group.
     Txn(&'a Txn),
-    /// Such a transaction without conditions, which shares a round with others. It is rejected if it is too
-    /// large.
+    /// Such a transaction without conditions, which shares a commit round with others. It is rejected if it
+    /// is too large.
     Shared(&'a Txn),
     /// Such a transaction for an idempotent request, whose result commits with it.
     Idempotent(IdempotentTxn<'a>),
@@ -84,10 +84,10 @@ pub struct Coordinator {
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
     queue: RoundQueue,
-    /// The bytes that this node may have in any queue for rounds, times the number of nodes.
+    /// The bytes that this node may have in any queue for commit rounds, times the number of nodes.
     queue_budget: Semaphore,
-    /// The size of the requests that wait for a round or are in one. Each node of the cluster has an equal
-    /// part.
+    /// The size of the requests that wait for a commit round or are in one. Each node of the cluster has an
+    /// equal part.
     queue_bytes_max: usize,
     /// The prepares that this node has sent.
     pub prepares: PrepareCounts,
@@ -128,6 +128,7 @@ impl Coordinator {
         let mut forward_failures = 0;
         let mut locking = Locking { conflicts: 0, latch, round_lock_timeout: None };
         let mut id = TxnId(random::bits128());
+
         loop {
             let attempt = match work {
                 Work::Txn(txn) => self.try_txn(id, txn, delegation.as_ref(), locking, deadline).await,
@@ -139,16 +140,18 @@ impl Coordinator {
                 Ok(written) => return Ok(written),
                 Err(failure) => failure,
             };
+
             let leaves_conflict_to_caller = match work {
                 // What a script has read is probably outdated by now.
                 Work::Txn(_) if delegation.is_some() => true,
                 // A staged value does not migrate with its slot, and only the caller can stage it again.
                 Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
-                // The groups may be out of order, so waiting for the lock could deadlock. Latches are in
-                // order.
+                // These transactions may not lock their groups in order, so waiting for the lock could
+                // deadlock. The caller can use latches instead, which are acquired in order.
                 Work::Idempotent(_) | Work::Move(_) => true,
                 Work::Shared(_) => false,
             };
+
             forward_failures += u32::from(matches!(failure, Failure::Fenced | Failure::Leaderless(..)));
             match failure {
                 Failure::Fenced => {}
@@ -166,6 +169,7 @@ impl Coordinator {
                 Failure::Moving(group) => self.router.await_move(group, deadline).await?,
                 Failure::Leaderless(group, error) => self.await_leader(group, error, deadline).await?,
             }
+
             mutant!(ReuseTxnId => continue);
             // The abort of this attempt may still be in flight, and must not affect the next one.
             id = TxnId(random::bits128());
@@ -197,7 +201,7 @@ impl Coordinator {
     async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
         let shares = Arc::new(self.shares(txn)?);
         for &group in shares.keys().filter(|&&group| self.router.is_down(group)) {
-            // This fails without waiting for a round, unless the group has just returned.
+            // This fails without waiting for a commit round, unless the group has just returned.
             self.read_time(group, deadline).await?;
         }
         Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares)?)

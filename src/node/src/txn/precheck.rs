@@ -1,6 +1,7 @@
-//! Prechecks: a leader reports which requests would make a round fail, without a log entry.
+//! Prechecks: a leader reports which requests would make a commit round fail, without writing a log entry.
 //!
-//! The report may be outdated when the round prepares. That costs only another abort.
+//! The report may be outdated by the time the round prepares. The round then aborts and is retried, so
+//! correctness does not depend on the report.
 
 use std::time::Duration;
 

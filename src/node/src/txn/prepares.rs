@@ -38,7 +38,8 @@ pub(super) struct Locking {
     pub(super) conflicts: u32,
     /// The latches that the transaction holds. With latches, no prepare waits.
     pub(super) latch: Option<LatchId>,
-    /// Set for a round: how long an ordered prepare may wait. Other transactions wait until their deadline.
+    /// Set for a commit round: how long an ordered prepare may wait. Other transactions wait until their
+    /// deadline.
     pub(super) round_lock_timeout: Option<Duration>,
 }
 
@@ -165,7 +166,8 @@ impl<'a> Prepares<'a> {
         self.conclude(votes)
     }
 
-    /// Prepares some shares in parallel. If a group becomes unavailable, it asks the prepared ones to abort.
+    /// Prepares some shares in parallel. If a group becomes unavailable, the groups that have already
+    /// prepared get a request to abort.
     async fn collect_votes(&self, shares: &[(GroupId, &GroupShare)], votes: &mut Votes) {
         let has_locks = shares.len() > 1 || !votes.prepared.is_empty();
         let deadline = self.deadline.at();
@@ -177,6 +179,7 @@ impl<'a> Prepares<'a> {
             prepares.push(async move { (group, self.prepare(group, share, has_locks).await) });
         }
         votes.unsent -= shares.len();
+
         let mut outage = None;
         let mut aborting = BTreeSet::new();
         let mut aborts = FuturesUnordered::new();
@@ -194,6 +197,7 @@ impl<'a> Prepares<'a> {
                 },
                 failure = self.await_outage(&silent), if outage.is_none() => outage = Some(failure),
             }
+
             if outage.is_none() {
                 continue;
             }
@@ -201,6 +205,7 @@ impl<'a> Prepares<'a> {
                 votes.refusal = outage;
                 return;
             }
+
             for &group in votes.prepared.keys() {
                 if aborting.insert(group) {
                     let resolver = &self.coordinator.resolver;
@@ -236,8 +241,10 @@ impl<'a> Prepares<'a> {
         });
         let mut batch = Batch::new(&[share.with_results(prepare)]).with_latch(self.locking.latch);
         batch.is_round = is_round;
+
         let mut give_up_at = Instant::now() + self.lock_timeout(has_locks);
         let mut may_extend = self.locking.conflicts == 0 && self.locking.latch.is_none();
+
         loop {
             let batch = batch.clone().with_lock_timeout(Some(left(give_up_at)));
             let Replies { time_ms, mut replies } =
@@ -249,10 +256,12 @@ impl<'a> Prepares<'a> {
                     Err(error) => return Err(Failure::Error(error)),
                 };
             self.coordinator.reader.group_times.learn(group, time_ms);
+
             // A late reply shows that the cluster is busy, so the holder of a lock needs longer too.
             if std::mem::take(&mut may_extend) {
                 give_up_at += (TXN_WAIT_PER_DELAY * give_up_at.elapsed()).min(TXN_UNORDERED_WAIT_MAX);
             }
+
             return Err(match replies.pop() {
                 Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
                 // The leader makes a prepare wait only for the locks that it has applied.

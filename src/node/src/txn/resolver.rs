@@ -74,6 +74,7 @@ impl Resolver {
         overdue_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let activity = &self.router.storage.activity;
         let mut health = self.router.storage.transport.watch_health();
+
         loop {
             tokio::select! {
                 received = queue.recv_many(&mut decided, TXN_DECISIONS_QUEUED_MAX) => {
@@ -89,11 +90,13 @@ impl Resolver {
                     if self.router.storage.pending_recovery().is_some() {
                         continue;
                     }
+
                     let age = overdue_age(self.time_since_failure());
                     if age < TXN_OVERDUE {
                         overdue_checks.reset_after(TXN_OVERDUE_INTERVAL_AFTER_FAILURE);
                     }
                     self.forget_finished();
+
                     // A coordinator that is alive needs two proposals after the first prepare: another one,
                     // and the `Finish`.
                     let age = self.router.with_round_trips(self.router.with_round_trips(age));
@@ -207,6 +210,7 @@ impl Resolver {
         let group = replica.id();
         let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
         let overdue = replica.map().read().overdue(before_ms);
+
         let mut decided = Vec::new();
         for txn in overdue {
             let (OverdueTxn::Prepared(id, _) | OverdueTxn::Committed(id, _) | OverdueTxn::AbandonedCopy(id)) =
@@ -220,6 +224,7 @@ impl Resolver {
                 OverdueTxn::AbandonedCopy(_) => decided.push(decision(group, id, false, Vec::new())),
             }
         }
+
         if !decided.is_empty() {
             let resolver = self.clone();
             task::spawn(async move {

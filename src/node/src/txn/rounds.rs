@@ -1,9 +1,10 @@
-//! The queue of unconditional cross-group writes, and the rounds that commit them
+//! The queue of unconditional cross-group writes, and the commit rounds that execute them
 //! (`docs/design/transactions.md`).
 //!
-//! A round commits the waiting requests as one transaction, so that they share their log entries and cannot
-//! conflict with each other. The next round follows its `Finish`. Locks provide the safety, so it costs only
-//! speed if two rounds overlap or two nodes run them.
+//! A commit round (in this file, a *round*) commits the waiting requests as one transaction, so that they
+//! share their log entries and cannot conflict with each other. The next round begins after the `Finish` of
+//! the previous one. Correctness depends only on the locks, so if two rounds overlap or two nodes run them,
+//! they are merely slower.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,8 +82,8 @@ impl Request {
 }
 
 impl RoundQueue {
-    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, it waits
-    /// outside them.
+    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, the
+    /// request leaves the queue, pauses, and joins again.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
         let mut lock_timeout = ROUND_LOCK_TIMEOUT;
@@ -100,6 +101,9 @@ impl RoundQueue {
                 number
             };
             self.joined.notify_one();
+
+            // A request that is still in the queue has certainly not been applied. Once a round has taken it,
+            // only that round knows the outcome.
             let mut response = timeout_at(join_by, &mut responded).await;
             if response.is_err() {
                 if self.state.lock().waiting.remove(&number).is_some() {
@@ -112,6 +116,7 @@ impl RoundQueue {
                     "the write may or may not have been applied: its transaction was not decided in time";
                 return Err(Error::unknown(ErrorKind::Timeout, detail).into());
             };
+
             match response.result {
                 Err(Failure::Conflict(_)) if left(join_by) > ROUND_BLOCKED_PAUSE => {
                     sleep(ROUND_BLOCKED_PAUSE).await
@@ -131,6 +136,7 @@ impl RoundQueue {
         let mut size_max = usize::MAX;
         let mut commands = 0;
         let mut bytes = 0;
+
         while let Some(next) = state.waiting.first_entry() {
             let request = next.get();
             let outage = request.shares.keys().find_map(|group| state.unavailable.get_key_value(group));
@@ -142,6 +148,7 @@ impl RoundQueue {
                 next.remove().respond(Err(contention_timeout().into()));
                 continue;
             }
+
             size_max = size_max.min(request.round_size_max);
             commands += request.shares.values().map(|share| share.commands.len()).sum::<usize>();
             bytes += total_bytes(&request.shares);
@@ -215,6 +222,7 @@ impl Coordinator {
         if is_prechecked {
             round = self.precheck_round(round).await;
         }
+
         let failure = match self.commit_round(&round).await {
             Ok(replies) => return distribute(replies, round),
             Err(Failure::Rejected(WriteOk { reply: Reply::Rejected(Rejection::Missing), .. })) => {
@@ -223,6 +231,7 @@ impl Coordinator {
             Err(Failure::Rejected(rejected)) => Failure::OverBudget(rejected.group),
             Err(failure) => failure,
         };
+
         let fault = match &failure {
             Failure::Leaderless(group, error) => {
                 self.exclude_group(*group, error);
@@ -236,16 +245,19 @@ impl Coordinator {
                 return self.queue.put_back(round);
             }
             Failure::Error(error) if BatchFault::of(error) == BatchFault::Unknown => BatchFault::Unknown,
-            // The leaders have accepted each request of a prechecked round, so the cause is their sum.
+            // The leaders have accepted each request of a prechecked round on its own, so the round failed
+            // because it is too large.
             _ if is_prechecked || matches!(failure, Failure::OverBudget(_)) => BatchFault::OverBudget,
             _ => BatchFault::Refused,
         };
+
         let Some(size) = retry_size(round.len(), fault) else {
             for request in round {
                 request.respond(Err(failure.clone()));
             }
             return;
         };
+
         if fault == BatchFault::Refused {
             // A precheck tries each request on its own, without a transaction for each.
             self.queue.precheck_next_rounds();
@@ -261,6 +273,7 @@ impl Coordinator {
     async fn commit_round(&self, round: &[Request]) -> AttemptResult {
         let Some(first) = round.first() else { return Ok(BTreeMap::new()) };
         let Request { mut deadline, mut join_by, mut lock_timeout, .. } = *first;
+
         let mut shares = Shares::new();
         for request in round {
             deadline = deadline.max(request.deadline);
@@ -270,6 +283,7 @@ impl Coordinator {
                 shares.entry(group).or_default().append(share);
             }
         }
+
         let lock_timeout =
             self.router.with_round_trips(lock_timeout.min(left(join_by)).max(ROUND_LOCK_TIMEOUT));
         let mut locking = Locking { conflicts: 0, latch: None, round_lock_timeout: Some(lock_timeout) };
@@ -296,6 +310,7 @@ impl Coordinator {
                 by_group.entry(group).or_default().push(index);
             }
         }
+
         // The query may overtake the `Finish` of the previous round. If the locks of a slow round counted as
         // lasting, every precheck would find some, and the prechecks would never end.
         let blocked_after = ROUND_BLOCKED_AFTER + self.queue.state.lock().round_duration;
@@ -304,6 +319,7 @@ impl Coordinator {
             let shares = indexes.iter().map(|&index| &round[index].shares[&group]).collect();
             queries.push(self.precheck(group, shares, blocked_after));
         }
+
         let mut failures = vec![None; round.len()];
         for (found, indexes) in join_all(queries).await.into_iter().zip(by_group.values()) {
             for (failure, &index) in found.into_iter().zip(indexes) {
@@ -313,6 +329,7 @@ impl Coordinator {
                 failures[index] = failures[index].take().or(failure);
             }
         }
+
         let mut accepted = Vec::with_capacity(round.len());
         for (request, failure) in round.into_iter().zip(failures) {
             if let Some(failure) = failure {

@@ -32,9 +32,10 @@ pub(super) enum Failure {
     Error(Error),
     /// A forwarded request was not received, or its proposal was refused. It needs new proposal ids.
     Fenced,
-    /// A request is too much for a round in this group.
+    /// A request exceeds the budget of a commit round in this group.
     OverBudget(GroupId),
-    /// A group has rejected its share with this reply. A round has no conditions, so it never reports this.
+    /// A group has rejected its share with this reply. A commit round has no conditions, so it never reports
+    /// this.
     #[serde(skip)]
     Rejected(WriteOk),
 }

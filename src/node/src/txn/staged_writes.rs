@@ -53,6 +53,7 @@ impl Writer {
         let mut earlier = std::mem::take(&mut writes.0);
         let mut chunks = 0;
         let started_at = Instant::now();
+
         for command in commands.iter_mut() {
             let Command::Set(set) = command else { continue };
             let is_staged = match &set.content {
@@ -66,6 +67,7 @@ impl Writer {
             if !is_staged {
                 continue;
             }
+
             let value = Value { content: set.content.clone(), bytes: std::mem::take(&mut set.value) };
             let group = self.router.group_of(set.key.slot())?;
             let at = earlier.iter().position(|write| write.key == set.key && write.staged.group() == group);
@@ -81,6 +83,7 @@ impl Writer {
                 }
                 base => base,
             };
+
             let (start, writer) = match &base {
                 Some(base) => (
                     StageStart::ChangesToStaged(base.staged.id),
@@ -97,6 +100,7 @@ impl Writer {
             set.content = Content::Staged(staged.id);
             writes.0.push(StagedWrite { key: set.key.clone(), staged, value });
         }
+
         // A TTL counts from the commit, so the transfer would lengthen it.
         for command in commands {
             if let Command::Set(set) = command

@@ -51,11 +51,11 @@ pub struct Admission {
     router: Arc<Router>,
     /// The peers whose disks were full in their last reports, at most about two [`REPORT_INTERVAL`]s ago.
     pub full_peers: Mutex<BTreeMap<NodeId, Shortage>>,
-    /// The capacities of the other nodes, as last polled.
+    /// The capacities of the other nodes, from their latest reports.
     pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
     /// Whether one of those nodes has a lower memory limit than this one.
     has_smaller_peer: AtomicBool,
-    /// The memory that the groups on other nodes use, in bytes, as last polled.
+    /// The memory that the groups on other nodes use, in bytes, from the latest reports of those nodes.
     pub group_bytes: Mutex<BTreeMap<GroupId, u64>>,
     /// The rate limits of the namespaces.
     pub rates: RateLimiter<NamespaceId>,
@@ -114,18 +114,19 @@ impl Admission {
         if group == META_GROUP || batch.count == 0 || batch.sets_namespaces() {
             return Ok(());
         }
+
         let adds_data = || adds_data(replica, batch);
         let checked = self.router.storage.disk.check(self.router.id, group, adds_data);
         let checked = checked.and_then(|()| self.check_copies_fit_disk(replica, batch));
         let checked = checked.and_then(|()| self.check_voter_disks(replica, adds_data));
         let checked = checked.and_then(|()| self.check_quota(replica, batch));
-        // Transactions must release their locks, and senders learn their outcomes, even when memory or disk
-        // is full.
+        // Transactions must be able to release their locks, and senders to query the outcomes of their
+        // writes, even when the memory or the disk is full.
         checked.or_else(|refused| if only_settles_outcomes(batch) { Ok(()) } else { Err(refused) })
     }
 
-    /// Rejects short commands that would copy more than fits on the volume. They share memory, but not a
-    /// snapshot's space.
+    /// Rejects `COPY` commands whose copies do not fit on the disk. Such a command is short, and its copy
+    /// shares memory with the original, but a snapshot stores both in full.
     fn check_copies_fit_disk(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         let disk = &self.router.storage.disk;
         if disk.admits(DISK_COPIES_COUNTED_BELOW_BYTES) {
@@ -143,8 +144,8 @@ impl Admission {
         Err(Declined::Error(Error::not_applied(ErrorKind::DiskFull, detail).group(replica.id())))
     }
 
-    /// Returns the memory of the group's node that has the least left. Every replica stores what the leader
-    /// accepts.
+    /// Returns the memory use and limit of the group's node that has the least free memory. That node
+    /// decides, because every replica must store what the leader accepts.
     fn fullest_node(&self, group: GroupId) -> NodeMemory {
         let storage = &self.router.storage;
         let own =
@@ -181,6 +182,7 @@ impl Admission {
             self.router.storage.measure_memory();
         }
         self.router.storage.check_gaps();
+
         let NodeMemory { node, used, limit } = self.fullest_node(replica.id());
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
@@ -198,10 +200,13 @@ impl Admission {
                 ));
             }
         }
+
         if used < limit || replica.quotas().can_evict() {
             return Ok(());
         }
-        // Lowering the limit leaves the node the memory that it was started with.
+
+        // Above the limit, a small reserve remains for commands that add little. If the limit was lowered at
+        // runtime, the reserve is still a fraction of the memory that the node was started with.
         let provided =
             if node == self.router.id { limit.max(self.router.storage.own_config.memory_max) } else { limit };
         let allowed =
@@ -214,6 +219,7 @@ impl Admission {
         if commands.is_ok_and(|commands| commands.iter().all(is_allowed)) {
             return Ok(());
         }
+
         if !replica.quotas().are_known() {
             // The eviction policy is not known yet. Make the router retry shortly.
             return Err(Declined::NotLeader(None));

@@ -52,6 +52,7 @@ impl Writer {
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(too_large(group, bytes));
         }
+
         let decoded = decode_commands(batch.commands.clone(), 1).ok().and_then(|mut commands| commands.pop());
         if let Some(command) = &decoded {
             self.admission.check_group_share(group, command)?;
@@ -63,6 +64,7 @@ impl Writer {
         else {
             return self.write_alone(group, batch, deadline).await;
         };
+
         // Receiving and encoding the command may have used up much of the time.
         let mut deadline = Deadline::new(deadline, self.router.request_timeout());
         deadline.renew();
@@ -78,6 +80,7 @@ impl Writer {
             }
             Err(error) => return Err(error),
         };
+
         // An `async` write has no proposal id, so a leader change would make its outcome unknown.
         let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
@@ -85,6 +88,7 @@ impl Writer {
             .with_replication(batch.replication.min(Acknowledge::AfterCommit.weakest_mode()));
         apply.namespaces = batch.namespaces.clone();
         drop(batch);
+
         let written = self.write_alone(group, apply, deadline.at()).await?;
         if !is_txn_step && written.replies == [Reply::Rejected(Rejection::Aborted)] {
             let detail =

@@ -1,6 +1,6 @@
 //! Exactly-once writes across leader changes (`docs/design/exactly-once.md`).
 //!
-//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node asks the same
+//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node queries the same
 //! group, which either returns the stored replies or promises never to apply that attempt. Only then is the
 //! batch sent again.
 
@@ -121,22 +121,26 @@ impl Writer {
         if batch.commands.len() > PROPOSAL_BYTES_MAX {
             return Err(too_large(group, batch.commands.len()));
         }
+
         loop {
-            // An `async` write is acknowledged before it is applied, so its group must not be able to refuse
-            // it.
+            // An `async` write gets no proposal id. The group may refuse a proposal with an id when it
+            // applies it, but an `async` write has been acknowledged by then.
             let proposal = (batch.replication != ReplicationMode::Async).then(|| self.proposals.begin(group));
             batch.tag = proposal.as_ref().map(PendingProposal::tag);
+
             let attempt = |node| self.try_write(node, group, &batch, deadline);
             // Limit a transaction's search for a leader, because it keeps keys locked in other groups.
             let route_by = match batch.lock_timeout {
                 Some(_) => deadline.min(Instant::now() + self.router.with_round_trips(TXN_LEADER_SEARCH_MAX)),
                 None => deadline,
             };
+
             match (self.router.until_done(group, route_by, attempt).await, &proposal) {
                 (Ok(replies), _)
                     if replies.replies.first() == Some(&Reply::Rejected(Rejection::NotAdmitted)) =>
                 {
-                    // Backpressure. The next proposal acknowledges the replies that arrive in the meantime.
+                    // The group keeps too many unacknowledged replies. Pause, so that the next proposal can
+                    // acknowledge those that arrive in the meantime.
                     sleep(ROUTE_PAUSE).await;
                     if Instant::now() + ROUTE_PAUSE >= deadline {
                         return Err(queue_full(group));
@@ -183,6 +187,7 @@ impl Writer {
                 other => other,
             }
         };
+
         // Unlike a new request, this one also waits for a group that is down: its client could not safely
         // retry.
         let response = loop {
@@ -192,6 +197,7 @@ impl Writer {
                 response => break response,
             }
         };
+
         match response.map_err(|error| unknown(group, deadline, error.detail))?.replies.pop() {
             Some(Reply::Decided(false)) => Ok(None),
             Some(Reply::Recovered(encoded)) => replies(&mut Decoder::new(encoded))
@@ -274,6 +280,7 @@ impl Writer {
         let Some(replica) = self.router.storage.replicas.get(group) else {
             return Err(Declined::NotLeader(None));
         };
+
         let storage = &self.router.storage;
         let is_metadata = group == META_GROUP || batch.sets_namespaces();
         if !storage.disk.admits(batch.commands.len()) && !is_metadata && !batch.is_cleanup() {
@@ -284,10 +291,13 @@ impl Writer {
         if replica.is_proposing() && replica.status().leader().is_none() {
             return Err(Declined::NotLeader(None));
         }
+
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
         check_namespace_quotas(&replica, executed)?;
         self.router.check_write_locks(&replica, executed)?;
+
+        // Wait until other requests have released the keys. A transaction waits only for its lock timeout.
         let waiting = replica.latches().await_keys(executed);
         let wait_until = wait_deadline(deadline);
         let give_up_at = batch.lock_timeout.and_then(|lock_timeout| Instant::now().checked_add(lock_timeout));
@@ -307,6 +317,7 @@ impl Writer {
                 return Err(Declined::Error(contention_timeout().group(group)));
             }
         };
+
         let span = tracing::debug_span!(target: TARGET, "propose", group, commands = batch.count);
         let bytes = batch.commands.len();
         let _in_flight = storage.disk.begin_write(bytes);

@@ -123,7 +123,7 @@ pub struct Writer {
     /// The checks that precede a proposal.
     pub admission: Admission,
     write_batches: Batches<OpenWrites, BatchResult>,
-    /// Counts the requests for all groups, so that their batches close together and share a sync.
+    /// Counts the requests for all groups, so that their batches close at the same time and share a sync.
     arrivals: AtomicU64,
     pub(crate) proposals: Proposals,
     /// Receives the staged values that are no longer needed.
@@ -162,6 +162,7 @@ impl Writer {
     ) -> Result<Replies> {
         trace::record(|stats| stats.group = Some(group));
         self.apply_namespaces(&mut request)?;
+
         // Boxing keeps the state of the rare cases out of the future of every write.
         let replies = if is_large_command(group, &request) {
             Box::pin(self.write_large(group, request, deadline)).await?
@@ -175,11 +176,14 @@ impl Writer {
                 |open| open.add(group, class, request),
             );
             self.arrivals.fetch_add(1, Ordering::Relaxed);
+
             if let Some(execution) = execution
                 && let Some(writer) = self.this.upgrade()
             {
                 task::spawn_with(|| writer.execute_batch(execution));
             }
+
+            // If the combined batch was refused, this request is sent again on its own.
             let result = completion.wait().await;
             let result = result.ok_or_else(|| unknown(group, deadline, "the node is stopping".into()))?;
             trace::record(|stats| stats.timings.include(&result.timings));
@@ -189,6 +193,7 @@ impl Writer {
                 (None, Err(error)) => return Err(error.clone()),
             }
         };
+
         replies
             .decompressed()
             .map_err(|error| Error::unknown(ErrorKind::Internal, error.to_string()).group(group))

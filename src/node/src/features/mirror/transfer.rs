@@ -169,7 +169,7 @@ impl PartAssembler {
     pub fn finish(self) -> Result<Option<(Entry, u64)>> {
         let Some((entry, time_ms)) = self.first else { return Ok(None) };
         let mut value = self.value.finish().map_err(malformed)?;
-        // The chunks contain the TTLs of fields instead of their deadlines.
+        // The chunks contain the TTLs of fields instead of their expiry times.
         value.content.shift_field_deadlines(time_ms.cast_signed());
         Ok(Some((value.into_entry(&entry), time_ms)))
     }
@@ -182,6 +182,7 @@ impl Requests {
         let query = GroupQuery::Keys(vec![(start.key.clone(), ValuePart::Metadata)]);
         let read = GroupRead::new(start.group, Consistency::Linearizable, query);
         let time_ms = self.reader.read_from_replica(&read, deadline).await?.reading.time_ms;
+
         let key = Bytes::copy_from_slice(start.key.user_key());
         let (rank, entry, time_ms) = match self.applied_state(&start, time_ms).map_err(Declined::Error)? {
             MirroredState::Entry(rank, entry, time_ms) => (rank, entry, time_ms),
@@ -190,8 +191,10 @@ impl Requests {
                 return Ok(encode_part(&encode_states(&[(key, deleted)]), false));
             }
         };
+
         let mut value = Value::of(&entry);
-        // The destination stages the chunks as they are, and the field deadlines of a staged value are TTLs.
+        // The destination stages the chunks as they are, and a staged value stores the TTLs of its fields
+        // instead of their expiry times.
         value.content.shift_field_deadlines(time_ms.cast_signed().saturating_neg());
         let mut writer = PartWriter {
             id: start.id,
@@ -202,6 +205,7 @@ impl Requests {
             read_at: Instant::now(),
             chunks: ValueWriter::new(value, chunk_bytes()),
         };
+
         let data = Frozen::Value { key: start.key, version: entry.version, value: Value::of(&entry) };
         drop(entry);
         let view = FrozenView::new(Purpose::Client, start.group, data, move |_, _| Ok(writer.next_part()));
@@ -217,6 +221,7 @@ impl Requests {
         let moved = || Error::of_read(ErrorKind::Moving, "the key's slot has moved; try again").group(group);
         let replica = self.router.storage.replicas.get(group).ok_or_else(moved)?;
         let map = replica.map().read();
+
         let read = |key: &Key| {
             let entry = match map.get_part(key, &ValuePart::Full) {
                 Lookup::Hit(entry) => Some(entry),
@@ -233,10 +238,12 @@ impl Requests {
                 staleness_ms: None,
             })
         };
+
         let entry = read(&start.key)?;
         let mut stamp = read(&start.stamp_key)?;
         let decompressed = stamp.entry.take().map(|stamp| stamp.decompressed()).transpose();
         stamp.entry = decompressed.map_err(|error| Error::of_read(ErrorKind::Internal, error.to_string()))?;
+
         let cluster = Bytes::copy_from_slice(&start.cluster);
         Ok(EntryAndStamp { entry: &entry, stamp: &stamp }.state(&cluster, start.deleted, false))
     }

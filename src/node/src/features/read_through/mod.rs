@@ -222,14 +222,17 @@ impl ReadThrough<'_> {
         let read_by =
             if loader.settings.fail_open { deadline.min(Instant::now() + FAIL_OPEN_AFTER) } else { deadline };
         let mut first_read = Some(self.node.read(read, read_by).await?);
+
         if let Err(refused) = loader.check_breaker() {
             let is_there = first_read.is_some_and(|found| found.entry.is_some());
             return if is_there { Ok(LoadedKey::Unchanged) } else { Err(refused) };
         }
+
         let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
         let refresh = loader.settings.refresh();
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
         let owner = self.node.id().to_string();
+
         loop {
             let (found, lease) = self
                 .node
@@ -245,6 +248,7 @@ impl ReadThrough<'_> {
                         return Ok(LoadedKey::Unchanged);
                     };
                     let loader = self.loaders.with(key.namespace(), settings);
+
                     let node = self.node.clone();
                     let key = key.clone();
                     // The fetch continues if its reader disconnects, because other readers wait for it.
@@ -254,6 +258,7 @@ impl ReadThrough<'_> {
                         // A refresh runs in the background. If it fails, the cached value stays.
                         return Ok(LoadedKey::Unchanged);
                     }
+
                     let fetched = timeout_at(deadline, fetched).await.ok().and_then(Result::ok);
                     return fetched.unwrap_or_else(|| Err(failed("the origin timed out")));
                 }
@@ -303,6 +308,7 @@ impl ReadThrough<'_> {
                 return Err(error);
             }
         };
+
         let written = match (value.clone(), expiry) {
             (_, None) => leases.write_uncacheable(key, token, deadline).await,
             (Some((value, content)), Some(expiry)) => {
@@ -315,6 +321,7 @@ impl ReadThrough<'_> {
                     .await
             }
         };
+
         if !matches!(written, Ok(WriteOk { reply: Reply::Written(_), .. })) {
             // A value that does not fit leaves its lease in place. The reader need not wait for an
             // unavailable group again.
@@ -325,6 +332,7 @@ impl ReadThrough<'_> {
                 async move { node.fill_leases().renew(&key, token, Duration::ZERO, deadline).await },
             );
         }
+
         match written {
             Err(error) if loader.bypasses(&error) => Ok(LoadedKey::Bypassed(value)),
             // After a version mismatch, the next read sees the newer state of the key.

@@ -59,24 +59,27 @@ impl Fetcher {
         key: &Key,
         bytes_max: usize,
     ) -> Result<OriginResponse, OriginError> {
-        // The URL of the empty key names something else, such as a list of all resources. So does that of
-        // `..`.
+        // The URL for an empty key, or for a key such as `..`, would name another resource, for example a
+        // list of all resources. Such keys, and those that are too long, count as missing.
         let url = settings.url_of(&encode(key.user_key()));
         if !(1..=LOADED_KEY_BYTES_MAX).contains(&key.user_key().len())
             || count_dot_segments(&url) > count_dot_segments(&settings.url_of("key"))
         {
             return Ok(OriginResponse { value: None, expiry: Some(Expiry::Default) });
         }
+
         let request = Request::get(url);
         let request = request.body(Bytes::new()).map_err(OriginError::other)?;
         let origins = self.0.get_or_init(|| HttpPeers::new(None));
         let (head, body) = origins.send(request).await.map_err(OriginError::other)?.into_parts();
+
         let expiry = expiry(&head.headers);
         match head.status {
             StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(OriginResponse { value: None, expiry }),
             StatusCode::OK => {}
             other => return Err(OriginError::Status(other)),
         }
+
         let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
             match error.is::<LengthLimitError>() {
                 true => OriginError::TooLarge(bytes_max),

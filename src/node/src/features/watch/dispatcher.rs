@@ -177,6 +177,7 @@ impl DispatcherState {
         let mut add = |is_prefix, (keys, inboxes): (&'a Vec<u8>, &'a Vec<Weak<Inbox>>)| {
             sorted.entry((is_prefix, keys)).or_insert((inboxes, Vec::new())).1.push(sourced.clone());
         };
+
         let Some(key) = sourced.change.key().map(|key| key.as_bytes()) else {
             let wants = |inboxes: &[Weak<Inbox>]| {
                 inboxes
@@ -192,9 +193,11 @@ impl DispatcherState {
             }
             return;
         };
+
         if let Some(some) = self.one.get_key_value(key) {
             add(false, some);
         }
+
         let lengths = self.lengths.iter().take_while(|&&length| length <= key.len());
         let by_prefix = lengths.filter_map(|&length| self.prefixes.get_key_value(&key[..length]));
         for some in by_prefix {
@@ -357,6 +360,7 @@ impl Watches {
         let mut feed = Feed::open(&self.requests, scope, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
         // The feed of one group may start earlier, but its watchers catch up to a later moment than this.
         dispatcher.begin(feed.position(), confirmed_at);
+
         let mut confirms_next = None;
         loop {
             let started = Instant::now();
@@ -368,6 +372,7 @@ impl Watches {
                     return Ok(());
                 }
             }
+
             let changed = replicas.deps().changes.changed();
             let (consistency, within) = match confirms {
                 true => {
@@ -386,6 +391,7 @@ impl Watches {
                 }
                 Err(error) => return Err(error),
             };
+
             let is_quiet = page.changes.is_empty();
             let has_all = page.end.cursor.groups().all(|group| replicas.get(group).is_some());
             // Only a read that reaches the end of every log proves that no earlier change is missing.
@@ -396,6 +402,7 @@ impl Watches {
             if lacks_groups {
                 await_newer_metadata(&self.requests).await;
             }
+
             // A slow poll indicates high load, so leave more time to writers.
             let pause = (started.elapsed() * WATCH_PAUSE_FACTOR).clamp(WATCH_PAUSE, WATCH_PAUSE_MAX);
             if is_quiet {

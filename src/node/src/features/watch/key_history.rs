@@ -53,6 +53,8 @@ impl KeyHistory {
         // The history continues here after the changes in `group`.
         let mut next_group = self.owner;
         let mut next_position = self.end;
+
+        // Follow the migrations of the key's slot backwards, to the earliest group that has unread changes.
         loop {
             let request = ChangesAfter { last_migration_until: Some(until), ..self.request(cursor, group) };
             let Some(mut page) = read(requests, group, request, deadline).await? else { return Ok(None) };
@@ -67,6 +69,7 @@ impl KeyHistory {
             group = source;
             until = released;
         }
+
         let Some(page) = read(requests, group, self.request(cursor, group), deadline).await? else {
             return Ok(None);
         };
@@ -79,6 +82,7 @@ impl KeyHistory {
             cursor.advance_to(group, position);
             changes.push(SourcedChange { group, position, change });
         }
+
         if changes.len() < CHANGES_PAGE_MAX {
             cursor.advance_to(next_group, next_position);
         }

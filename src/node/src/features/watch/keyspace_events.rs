@@ -43,12 +43,14 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
     let feed = &requests.router.storage.replicas.deps().key_events;
     let mut roles = requests.router.storage.replicas.deps().roles.subscribe();
     let mut groups: BTreeMap<GroupId, GroupEvents> = BTreeMap::new();
+
     loop {
         let taken = tokio::select! {
             taken = feed.take() => taken,
             Ok(()) = roles.changed() => Vec::new(),
             () = sleep(KEY_EVENTS_TRIM_INTERVAL), if groups.values().any(|events| !events.entries.is_empty()) => Vec::new(),
         };
+
         let subscribers = resp_bridge.redis();
         let (Some(metadata), Some(subscribers)) = (requests.router.metadata(), subscribers) else { continue };
         let is_published = |event: &KeyEvent| metadata.publishes(event);
@@ -57,6 +59,7 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
                 groups.entry(entry.group).or_default().push(entry);
             }
         }
+
         let pause_until = Instant::now() + KEY_EVENTS_PAUSE_MAX;
         let publisher = Publisher { metadata: &metadata, subscribers: &*subscribers, feed, pause_until };
         for (&group, events) in &mut groups {
@@ -68,6 +71,7 @@ pub async fn publish_keyspace_events(requests: Arc<Requests>, resp_bridge: Arc<R
             }
             events.was_leader = leads;
         }
+
         groups.retain(|&group, _| {
             metadata.has_keyspace_events() && requests.router.storage.replicas.get(group).is_some()
         });
@@ -115,6 +119,7 @@ impl Publisher<'_> {
     async fn publish(&self, group: GroupId, events: &mut GroupEvents) {
         let mut batch = KeyEventBatch { group, previous: events.previous, ..KeyEventBatch::default() };
         let mut bytes = 0;
+
         while let Some(EntryEvents { term, index, events: emitted, .. }) = events.pop() {
             let Some(emitted) = emitted else {
                 self.send(&mut batch).await;
@@ -122,6 +127,7 @@ impl Publisher<'_> {
                 batch.is_after_loss = true;
                 continue;
             };
+
             let mut messages = emitted
                 .iter()
                 .flat_map(|event| {
@@ -141,6 +147,7 @@ impl Publisher<'_> {
                 }
             }
         }
+
         self.send(&mut batch).await;
     }
 

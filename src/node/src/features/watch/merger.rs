@@ -125,6 +125,7 @@ impl ChangeMerger {
     fn merge(&mut self, mut pages: BTreeMap<GroupId, UnorderedPage>) -> Option<Vec<SourcedChange>> {
         self.has_more = pages.values().any(|page| page.changes.len() >= CHANGES_PAGE_MAX);
         let mut changes = Vec::new();
+
         loop {
             let mut moves_on = false;
             let mut waits_for = Vec::new();
@@ -138,6 +139,7 @@ impl ChangeMerger {
                         waits_for.push(from);
                         break;
                     }
+
                     let Some(PositionedChange { position, change }) = page.changes.pop_front() else { break };
                     self.cursor.advance_to(group, position);
                     moves_on = true;
@@ -145,6 +147,7 @@ impl ChangeMerger {
                         changes.push(SourcedChange { group, position, change });
                     }
                 }
+
                 if page.changes.is_empty() && !page.is_done {
                     self.cursor.advance_to(group, page.end);
                     self.reach(group, page.revision);
@@ -152,6 +155,7 @@ impl ChangeMerger {
                     moves_on = true;
                 }
             }
+
             if !moves_on {
                 let is_gone = waits_for.iter().any(|from| !pages.contains_key(from));
                 return (!is_gone).then_some(changes);

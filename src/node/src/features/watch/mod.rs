@@ -223,6 +223,7 @@ impl Watches {
                 )
             }
         };
+
         let next_progress = Instant::now() + watch.progress_every;
         Watcher {
             requests: self.requests.clone(),
@@ -373,11 +374,13 @@ impl Watcher {
         if reads.is_empty() {
             return Ok(());
         }
+
         let found =
             self.requests.reader.read_at_least(&reads, 1, Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         if let Some(&unread) = indexes.get(found.len()) {
             chunk.truncate(unread);
         }
+
         for (index, found) in indexes.into_iter().zip(found) {
             match found {
                 Ok(ReadOk { entry, time_ms, .. }) => {
@@ -428,7 +431,7 @@ impl Watcher {
         }
     }
 
-    /// Reads the next changes that precede the inbox, or turns to the inbox if there are none.
+    /// Reads the next changes that precede the inbox, or switches to the inbox if there are none.
     async fn catch_up(&mut self) {
         let WatchPhase::CatchingUp(subscription, start, history) = &mut self.phase else { return };
         let requests = &self.requests;
@@ -438,6 +441,7 @@ impl Watcher {
             // slots reveals that.
             start.retain(|group| !requests.router.is_removed(group));
         }
+
         if !cursor.is_before(start) {
             if matches!(history, History::Key(_)) {
                 // The positions in the key's earlier groups are no longer needed.
@@ -446,6 +450,7 @@ impl Watcher {
             self.phase = WatchPhase::Live(subscription.clone());
             return;
         }
+
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let mut next = cursor.clone();
         let read = match history {
@@ -456,6 +461,7 @@ impl Watcher {
             }
             History::Key(history) => history.read(requests, &mut next, deadline).await,
         };
+
         match read {
             Ok(Some(changes)) => {
                 self.waiting.0.push_back(Arc::new(ChangeBatch { changes, text: OnceLock::new() }));
