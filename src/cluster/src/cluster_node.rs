@@ -89,7 +89,8 @@ impl ClusterNode {
     /// reason for having no snapshot. After a timeout, the snapshot may still complete.
     pub async fn snapshot(&self, group: GroupId, deadline: Instant) -> Result<Option<u64>> {
         self.control.metadata.check_group(group)?;
-        // The leader gives up first, because it can say that the snapshot is merely unfinished.
+        // The leader gets a shorter timeout, so that it can still report that the snapshot is merely
+        // unfinished.
         let timeout_ms = millis_until(deadline) / 10 * 9;
         let request = AdminRequest::Snapshot { group, timeout_ms };
         self.control.admin.call_leader(group, &request, deadline).await

@@ -42,12 +42,14 @@ pub(crate) async fn apply_changes(node: &Node) {
 
 async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configured> {
     let users = node.users().apply_configured(previous.map(|previous| &previous.users)).await?;
+
     let config = &node.storage().own_config;
     let mut settings = inherited_values(config);
     let Some(previous) = previous.map(|previous| &previous.settings) else {
         settings.extend(given_values(config));
         return Ok(Configured { settings, users });
     };
+
     let mut changed = given_values(config);
     changed.retain(|name, text| previous.get(name) != Some(text));
     if !changed.is_empty() {
@@ -64,6 +66,7 @@ async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configu
             );
         }
     }
+
     settings.clone_from(previous);
     settings.extend(changed);
     Ok(Configured { settings, users })

@@ -82,6 +82,7 @@ impl ControlPlane {
         let tasks = Arc::new(Mutex::default());
         let loads = Arc::new(GroupLoads::default());
         let reconcile_soon = Arc::new(Notify::new());
+
         Arc::new_cyclic(|this: &Weak<Self>| {
             let admin = Arc::new(AdminClient::new(storage.clone(), requests.clone(), this.clone()));
             let operations = Arc::new(Operations::new(storage.clone(), metadata.clone()));
@@ -91,6 +92,7 @@ impl ControlPlane {
             let addresses =
                 Arc::new(AddressDiscovery::new(storage.clone(), metadata.clone(), admin.clone(), me.clone()));
             let replica_gc = Arc::new(ReplicaGc::new(storage.clone(), requests.clone(), admin.clone()));
+
             let reports = Arc::new(NodeReports {
                 node: node.clone(),
                 loads: loads.clone(),
@@ -98,6 +100,7 @@ impl ControlPlane {
                 published: watch::Sender::default(),
             });
             let availability = Arc::new(Availability::new(&node, reports.clone()));
+
             let migration = Arc::new(Migration::new(
                 &node,
                 availability.clone(),
@@ -127,6 +130,7 @@ impl ControlPlane {
                 rebalancer: rebalancer.clone(),
                 reconcile_soon: reconcile_soon.clone(),
             });
+
             let monitor = Arc::new(NodeMonitor::new(storage.clone(), requests.clone(), admin.clone()));
             let history = Arc::new(MetricsHistory::new(&node, admin.clone(), loads.clone()));
             let key_reports =
@@ -149,6 +153,7 @@ impl ControlPlane {
                 has_served: AtomicBool::new(false),
                 is_new: AtomicBool::new(storage.cluster_id().is_none()),
             });
+
             let sentinel = Arc::new(Sentinel::new(&node, admin.clone(), status.clone()));
             let backups = Arc::new(Backups::new(&node, admin.clone(), operations.clone()));
             let settings = Arc::new(Settings::new(node.clone(), admin.clone()));
@@ -158,6 +163,7 @@ impl ControlPlane {
                 admin: admin.clone(),
                 operations: operations.clone(),
             });
+
             Self {
                 node,
                 tasks,
@@ -200,6 +206,7 @@ impl ControlPlane {
                 self.events.record(events);
                 json_response(&())
             }
+
             AdminRequest::Digests { group, id } => json_response(&self.storage.replica(group)?.digests(id)),
             AdminRequest::OpenState { group } => {
                 json_response(&open_state_at_leader(&self.storage, group).await?)
@@ -212,6 +219,7 @@ impl ControlPlane {
             AdminRequest::Frequencies { group, chunk } => {
                 json_response(&self.storage.replica(group)?.quotas().merge_frequencies(&chunk))
             }
+
             AdminRequest::PauseLog { group, id, ms } => {
                 json_response(&self.backups.pause_local(group, id, Duration::from_millis(ms)).await?)
             }
@@ -221,6 +229,7 @@ impl ControlPlane {
             AdminRequest::TestBackupLocation { location, file } => {
                 json_response(&self.backups.test_location_local(&location, &file).await)
             }
+
             AdminRequest::Sentinel => json_response(&self.sentinel.own_state()),
             AdminRequest::History { known } => json_response(&self.history.missing_from(&known)),
             AdminRequest::SlowLog => json_response(&self.node.slow_log().last(SLOW_LOG_SHARED_MAX)),
@@ -229,6 +238,7 @@ impl ControlPlane {
             AdminRequest::BigKeys { group, from, limit, bytes_min } => {
                 json_response(&self.key_reports.big_keys_step(group, from, limit, bytes_min)?)
             }
+
             AdminRequest::Group { group, digest } => {
                 json_response(&self.storage.replica(group)?.status().view(digest))
             }
@@ -241,6 +251,7 @@ impl ControlPlane {
             AdminRequest::Followers { group, index, at_least } => json_response(
                 &crate::followers::count_at_leader(&self.storage, group, index, at_least).await?,
             ),
+
             AdminRequest::CheckRemoval { group, node } => {
                 json_response(&self.membership.check_removal_local(group, node).await?)
             }
@@ -259,6 +270,7 @@ impl ControlPlane {
                     self.storage.replica(group)?.members().transfer_to(to, deadline_in(timeout_ms)).await;
                 json_response(&moved.map_err(|error| change_error(group, error))?)
             }
+
             AdminRequest::Snapshot { group, timeout_ms } => {
                 let replica = self.storage.replica(group)?;
                 let started = Instant::now();
@@ -268,6 +280,7 @@ impl ControlPlane {
                 self.storage.snapshots.succeeded(group, started.elapsed(), map_bytes);
                 json_response(&last)
             }
+
             AdminRequest::RemoveNode { node } => json_response(&self.membership.remove_node(node).await?),
             AdminRequest::Excludes { group, node } => {
                 let excludes = self.storage.replica(group)?.members().excludes(node).await;

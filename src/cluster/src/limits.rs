@@ -40,7 +40,7 @@ pub const TRANSFER_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a consistency check waits for a replica to apply its entry.
 pub const VERIFY_APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a consistency check asks a replica for its digests.
+/// How often a consistency check queries a replica for its digests.
 pub const VERIFY_POLL: Duration = Duration::from_millis(100);
 
 /// How often the leader of the meta group checks whether a consistency check is due.
@@ -304,7 +304,7 @@ pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of dirty keys at which the source group stops writes for the cut-over.
 pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 
-/// Maximum rounds of copying dirty keys before the cut-over, however many remain.
+/// Maximum passes of copying dirty keys before the cut-over, however many remain.
 pub const MIGRATION_ROUNDS_MAX: usize = 8;
 
 /// Timeout of one migration step, and how long a slot migration retries before it fails.

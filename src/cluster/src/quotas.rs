@@ -29,19 +29,23 @@ impl Quotas {
         let mut changed = self.metadata.subscribe();
         let mut limits_changed = self.storage.memory_limits_changed.subscribe();
         let this = &*self;
+
         for iteration in 0.. {
             let metadata = self.metadata.get();
             if let Some(metadata) = &metadata {
                 self.requests.writer.admission.rates.set(metadata.rates());
                 self.node.read_through().configure(metadata);
             }
+
             let memory_max = self.requests.writer.admission.memory_limits();
             let shares = metadata.as_deref().map(|metadata| MemoryShares::of(metadata, &memory_max));
             let groups: Vec<_> = self.storage.data_groups().collect();
             let used = self.requests.writer.admission.group_bytes.lock().clone();
             let quotas = shares.map(|shares| shares.local_quotas(&groups, used)).unwrap_or_default();
+
             let enforcements = groups.iter().map(|group| {
-                // A group without slots has no share. Its last one would be wrong for the next migration.
+                // A group without slots has no share of memory. Keeping its previous share would be wrong
+                // when slots next migrate to it.
                 let share =
                     quotas.iter().find(|(other, _)| other.id() == group.id()).map(|(_, share)| *share);
                 async move {
@@ -51,6 +55,7 @@ impl Quotas {
                 }
             });
             let enforcements: Vec<_> = enforcements.collect();
+
             let round = async {
                 join_all(enforcements).await;
                 self.exchange_frequencies(&groups, iteration).await;
@@ -82,7 +87,8 @@ impl Quotas {
         }
         let admin = self.admin.clone();
         let group = group.clone();
-        // Spawned because a metadata change cancels the current round, which must not lose the report.
+        // The report is sent by its own task, because a metadata change cancels the current iteration, and
+        // the report must not be lost.
         task::spawn(async move {
             let request = AdminRequest::Reads { group: group.id(), report: report.clone() };
             let is_delivered = match group.status().leader() {

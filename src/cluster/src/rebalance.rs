@@ -118,6 +118,7 @@ impl Rebalancer {
         let mut pause = REBALANCE_INTERVAL;
         let mut balanced = None;
         let mut changes = Changes::of(&self.storage, &self.metadata);
+
         loop {
             sleep(std::mem::replace(&mut pause, REBALANCE_INTERVAL)).await;
             let is_meta_leader = self.storage.leads(META_GROUP);
@@ -127,6 +128,7 @@ impl Rebalancer {
                 pause = Duration::ZERO;
                 continue;
             };
+
             self.update_uptimes(&metadata);
             let nodes = self.placed_nodes(&metadata, |_| true);
             if !metadata.rebalances
@@ -134,6 +136,7 @@ impl Rebalancer {
             {
                 continue;
             }
+
             let placement = self.placement(&metadata).await;
             balanced = Balanced::of(&metadata, &placement);
             pause = self.rebalance_once(&metadata, placement).await.unwrap_or_else(|error| {
@@ -153,22 +156,26 @@ impl Rebalancer {
         }
     }
 
-    /// Removes a replaced node, or else records growth or adds groups, or else moves one replica, or else
-    /// slots, or else some leaders. Returns the delay before the next round.
+    /// Takes the first of these steps that is needed: forget an abandoned group, remove a replaced node,
+    /// record that the cluster has grown, add groups, move one replica, move slots, or move some leaders.
+    /// Returns the delay before the next iteration.
     async fn rebalance_once(&self, metadata: &ClusterMetadata, mut placement: Placement) -> Result<Duration> {
         if abandoned_group(metadata, &placement).is_some() {
             return self.forget_abandoned_group(&placement).await.map(|()| REBALANCE_INTERVAL);
         }
+
         if let Some(node) = self.removable_node(metadata, &placement) {
             tracing::info!(node, "removing a node that has joined again under a new id");
             return self.membership.remove_node(node).await.map(|_| REBALANCE_INTERVAL);
         }
+
         if let Some(nodes) = self.grown_nodes(metadata, &placement, self.steady_ms()) {
             let size = |metadata: &mut ClusterMetadata| {
                 metadata.size_for(nodes, groups_for(nodes, metadata.replication_factor));
             };
             return self.metadata.modify(size).await.map(|()| REBALANCE_INTERVAL);
         }
+
         // New groups go directly to the empty nodes, which copies less than moving the existing replicas
         // first.
         let total = metadata.groups_wanted;
@@ -176,16 +183,19 @@ impl Rebalancer {
             tracing::info!(total, reason = MORE_NODES, "add-groups");
             return self.migration.grow_to(total, MORE_NODES.to_owned()).await.map(|_| REBALANCE_INTERVAL);
         }
+
         if let Some(next) = next_replica(metadata, &mut placement, wall_ms()) {
             let has_moved = self.move_replica(next, &placement).await;
             return Ok(if has_moved { Duration::ZERO } else { REBALANCE_INTERVAL });
         }
+
         if metadata.running().next().is_none()
             && !metadata.slot_migration_paused
             && !slot_moves(metadata).is_empty()
         {
             return self.spread_slots().await.map(|_| REBALANCE_INTERVAL);
         }
+
         let mut leader_moves = placement.leader_moves();
         leader_moves.retain(|next| !metadata.is_adding_replica(next.group));
         if let Err(error) = self.move_leaders(leader_moves).await {
@@ -197,7 +207,7 @@ impl Rebalancer {
 
     /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has
     /// its data directory back. The node stays until the groups have all their replicas again, because
-    /// operators wait for its removal before they replace the next volume.
+    /// operators wait for its removal before they replace the next disk.
     fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
         if metadata.running().next().is_some() {
             return None;
@@ -270,6 +280,7 @@ impl Rebalancer {
 
     async fn placement(&self, metadata: &ClusterMetadata) -> Placement {
         let reports = self.admin.query_reports(metadata.nodes.keys().copied().collect()).await;
+
         let groups = metadata.groups.iter().map(|(&id, named)| {
             let (leader, reported) =
                 leader_of(id, &reports).filter(|(_, reported)| !reported.lacks_quorum).unzip();
@@ -291,6 +302,7 @@ impl Rebalancer {
                 },
             )
         });
+
         let nodes =
             self.placed_nodes(metadata, |node| reports.get(&node).is_some_and(NodeReport::has_free_space));
         Placement {
@@ -308,12 +320,14 @@ impl Rebalancer {
     ) -> BTreeMap<NodeId, PlacedNode> {
         let uptimes = self.uptimes.lock();
         let now_ms = boot_ms();
+
         // A leader with impaired links steps down, so moving a leadership to its node would make it flap.
         let connectivity = self.storage.transport.connectivity();
         let is_impaired = |node: NodeId| {
             let mut groups = metadata.groups.values().filter(|voters| voters.contains(&node));
             groups.any(|voters| connectivity.is_impaired(node, voters))
         };
+
         // While DNS caches have the old addresses of new pods, those pods cannot reach each other. If one of
         // them led a group, the clients of the other would get errors.
         let is_new_and_hidden = |node: NodeId| {
@@ -321,6 +335,7 @@ impl Rebalancer {
                 && !connectivity.accepts_connections(node)
                 && !metadata.groups.values().any(|voters| voters.contains(&node))
         };
+
         let trust = |node: NodeId| match uptimes.get(&node) {
             // Either its failure has not been detected yet, or it has its data directory back.
             _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
@@ -335,6 +350,7 @@ impl Rebalancer {
             }
             _ => NodeTrust::Suspect,
         };
+
         let nodes = metadata.nodes.iter();
         nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) })).collect()
     }
@@ -403,12 +419,14 @@ impl Rebalancer {
         if let Some(factor) = replication_factor {
             set_replication_factor(&mut metadata, factor)?;
         }
+
         // A node that settles during the query must not be missing from both the plan and this list.
         let settling = self.settling(&metadata);
         let placement = self.placement(&metadata).await;
         let growth = self.growth_view(&metadata, &placement);
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
+
         let promotions = self.meta_group(&metadata, &placement)?.promotions().map(|(node, reason)| Move {
             kind: MoveKind::AddReplica,
             group: META_GROUP,
@@ -421,6 +439,7 @@ impl Rebalancer {
             node: Some(next.node),
             reason: next.reason,
         });
+
         let next = growth.into_iter().chain(views).chain(slot_moves(&metadata)).collect();
         Ok(RebalanceView {
             paused: !metadata.rebalances,

@@ -1,6 +1,6 @@
 //! The reconciliation loop, which drives the actual cluster state towards the cluster metadata.
 //!
-//! Every step is idempotent. A step that fails is retried in the next round.
+//! Every step is idempotent. A step that fails is retried in the next iteration.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) struct Reconciler {
     pub(crate) replica_gc: Arc<ReplicaGc>,
     pub(crate) migration: Arc<Migration>,
     pub(crate) rebalancer: Arc<Rebalancer>,
-    /// A signal that starts the next round of reconciliation early.
+    /// A signal that starts the next iteration of reconciliation early.
     pub(crate) reconcile_soon: Arc<Notify>,
 }
 
@@ -62,6 +62,7 @@ impl Reconciler {
 
     async fn reconcile_once(&self, failures: &Failures) {
         self.replica_gc.clear_after_power_loss().await;
+
         let metadata = self.metadata.get();
         if let Some(metadata) = &metadata {
             self.addresses.learn_addresses(metadata);
@@ -74,9 +75,11 @@ impl Reconciler {
             self.membership.remove_abandoned_learners(metadata, failures).await;
             self.replica_gc.retire_removed(metadata).await;
         }
+
         if self.storage.cluster_id().is_some() {
             self.addresses.publish_own_address(metadata.as_deref(), failures).await;
         }
+
         let meta = self.storage.replicas.get(META_GROUP).filter(|meta| meta.leads());
         if let Some(metadata) = &metadata
             && let Err(error) = self.operations.fail_abandoned(metadata, meta.is_some()).await
@@ -88,6 +91,7 @@ impl Reconciler {
         {
             failures.add("writing the initial metadata", error);
         }
+
         self.replica_gc.retire_leftovers().await;
     }
 
@@ -141,23 +145,27 @@ impl Reconciler {
     ) {
         // Excludes concurrent membership changes, such as an admin operation on group 0.
         let Some(_changing) = self.membership.try_lock(META_GROUP) else { return };
+
         let summary = meta.status().summary();
         let voters: BTreeSet<NodeId> = summary.voters.into_iter().collect();
         let learners: BTreeSet<NodeId> = summary.learners.into_iter().collect();
         let known = |node: &NodeId| voters.contains(node) || learners.contains(node);
+
         if let Some(&gone) = voters.iter().chain(&learners).find(|node| metadata.removed.contains(node)) {
             return self.remove_from_meta_group(meta, gone, voters.contains(&gone), failures).await;
         }
+
         let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
         if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
             tracing::info!(node, "adding a node to the meta group");
-            // After a failure, wait for the next round instead of retrying immediately.
+            // After a failure, wait for the next iteration instead of retrying immediately.
             let what = format!("adding node {node} to the meta group");
             if failures.attempt(what, meta.members().add_learner(node)).await {
                 self.reconcile_soon.notify_one();
             }
             return;
         }
+
         let mut replicas = meta.status().view(false).replicas;
         replicas.retain(|replica| replica.caught_up);
         let caught_up = &learners & &replicas.iter().map(|replica| replica.node).collect();

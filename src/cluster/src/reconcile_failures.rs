@@ -1,5 +1,5 @@
-//! The failures of the reconciliation loop. One failed round is normal during an election, but a series of
-//! them needs an operator.
+//! The failures of the reconciliation loop. One failed iteration is normal during an election, but a series
+//! of them needs an operator.
 
 use std::fmt::Display;
 
@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::limits::RECONCILE_WARNING_INTERVAL;
 
-/// The failed steps of one round.
+/// The failed steps of one iteration.
 #[derive(Debug, Default)]
 pub(crate) struct Failures(Mutex<Vec<String>>);
 
@@ -33,14 +33,14 @@ impl Failures {
     }
 }
 
-/// Consecutive rounds that have failed.
+/// Consecutive iterations that have failed.
 #[derive(Debug, Default)]
 pub(crate) struct FailureStreak {
     next_warning_at: Option<Instant>,
 }
 
 impl FailureStreak {
-    /// Logs the failures of a round that has ended.
+    /// Logs the failures of an iteration that has ended.
     pub(crate) fn record(&mut self, failures: Failures) {
         let failures = failures.0.into_inner();
         if failures.is_empty() {
@@ -52,7 +52,7 @@ impl FailureStreak {
         }
     }
 
-    /// Records a failed round, and returns whether a warning is due.
+    /// Records a failed iteration, and returns whether a warning is due.
     fn should_warn(&mut self, now: Instant) -> bool {
         let warning_at = self.next_warning_at.get_or_insert(now + RECONCILE_WARNING_INTERVAL);
         if now < *warning_at {

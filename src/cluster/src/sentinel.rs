@@ -106,10 +106,12 @@ impl Sentinel {
             let address = metadata.resp_address(id)?.to_owned();
             Some(SentinelNode { id, address, is_down: self.is_down(id) })
         };
+
         let interim = self.interim_master(&metadata);
         let is_isolated = interim.is_none() && !self.has_majority();
         let mut master = describe(interim.or(metadata.sentinel_master)?)?;
         master.is_down |= is_isolated;
+
         let others = metadata.nodes.keys().copied().filter(|&node| node != self.storage.id);
         let voters = self.storage.replicas.get(META_GROUP)?.status().voters();
         let eligible = metadata.nodes.keys().copied().filter(|&node| metadata.may_be_sentinel_master(node));
@@ -125,6 +127,7 @@ impl Sentinel {
         if replicas.iter().all(|replica| replica.is_down) {
             replicas.push(master.clone());
         }
+
         Some(SentinelView {
             master,
             replicas,
@@ -199,11 +202,13 @@ impl Sentinel {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut ready_at = Instant::now();
+
         loop {
             let meta = self.storage.replicas.get(META_GROUP);
             let leader = meta.as_ref().and_then(|meta| meta.status().last_leader());
             let is_master = self.is_master();
             self.check_links_of_master();
+
             // Without a majority no successor can be recorded, so that time does not count against the
             // master.
             if !is_master || !self.has_majority() || self.status.serving().ready {
@@ -215,6 +220,7 @@ impl Sentinel {
             {
                 tracing::debug!(%error, "failed to replace the Sentinel master; will retry");
             }
+
             if is_master || leader == Some(self.storage.id) {
                 changes.within(SENTINEL_CHECK_INTERVAL).await;
             } else {
@@ -256,11 +262,13 @@ impl Sentinel {
                     || !metadata.may_be_sentinel_master(master)
             })
         };
+
         let Some(seen) = self.metadata.get() else { return Ok(false) };
         if !needs_successor(&seen) {
             return Ok(false);
         }
         let Some(successor) = self.choose_successor(&seen).await else { return Ok(false) };
+
         let updated = self.metadata.update(|metadata| {
             if metadata.sentinel_epoch != seen.sentinel_epoch {
                 return Ok(MetadataChange::Keep(true));

@@ -56,6 +56,7 @@ impl ClusterNode {
     pub async fn start_simulated(config: Config, http: SocketAddr, parts: Parts) -> anyhow::Result<Self> {
         let identity = IdentityFile::open(&config.data_dir, config.id)?;
         copy_check::refuse_known_copy(&config, &identity.identity)?;
+
         let Parts { net, log, snapshots, free_bytes } = parts;
         let node = config.id;
         let listen = config.peer;
@@ -64,6 +65,7 @@ impl ClusterNode {
         let transport =
             Transport::bind(TransportConfig { node, listen, net, heartbeat: heartbeat_interval }).await?;
         copy_check::respond_to_copies(&identity.identity, &transport)?;
+
         let disk = DiskMonitor::new(&config, Arc::new(move |_| free_bytes()));
         let security = Security::default();
         let loads = SnapshotPreloads::begin(&snapshots);
@@ -79,6 +81,7 @@ impl ClusterNode {
             generation: None,
             client_memory,
         };
+
         let listening = opened.transport.clone();
         let started = Self::start_with(config, http, opened, &StartProgress::default()).await;
         if started.is_err() {

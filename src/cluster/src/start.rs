@@ -69,12 +69,14 @@ impl ClusterNode {
             config.data_dir.display()
         );
         copy_check::refuse_known_copy(&config, &identity.identity)?;
+
         let in_cluster = identity.identity.cluster.is_some();
         let mut peers = identity.identity.cluster.iter().flat_map(|cluster| cluster.peers.keys());
         anyhow::ensure!(
             config.accepts_peers || peers.all(|&peer| peer == config.id),
             "this node belongs to a cluster with others, but --peer is none; set --peer (QUORATE_PEER)"
         );
+
         let net = security.peers().map_or(Net::Tcp, Net::Tls);
         let node = config.id;
         let listen = config.peer;
@@ -86,6 +88,7 @@ impl ClusterNode {
             transport.refuse_peers();
         }
         copy_check::respond_to_copies(&identity.identity, &transport)?;
+
         let listening = transport.clone();
         let start = async move {
             let Stores { log, snapshots, loads } =
@@ -106,6 +109,7 @@ impl ClusterNode {
             };
             Self::start_with(config, http, opened, &progress).await
         };
+
         let started = start.await;
         if started.is_err() {
             listening.shutdown().await;
@@ -227,9 +231,11 @@ impl ControlPlane {
         self.spawn("snapshots", storage.clone().take_snapshots());
         self.spawn("transfer pacing", storage.clone().pace_transfers());
         self.spawn("replica repair", storage.clone().repair_groups());
+
         self.spawn("cross-group rounds", self.requests.coordinator.clone().run_rounds());
         self.spawn("transaction recovery", self.requests.resolver.clone().resolve_txns());
         self.spawn("watch notifications", self.node.watches().clone().dispatch_changes());
+
         let users = self.node.users().clone();
         let learn_users = move |found| users.learn_users(found);
         let settings = self.settings.clone();
@@ -243,6 +249,7 @@ impl ControlPlane {
         self.spawn("duplicated nodes", duplicated_nodes::record(storage.clone()));
         self.spawn("lease record", lease_record::lower(storage.clone()));
         self.spawn("peer discovery", self.addresses.clone().run());
+
         let groups = storage.clone();
         let transport = storage.transport.clone();
         self.spawn("leader progress", watch_leader_progress(transport, move || groups.replicas.all()));
@@ -257,8 +264,10 @@ impl ControlPlane {
         );
         self.spawn("first readiness", self.status.clone().await_serving());
         self.spawn("consistency checks", self.consistency.clone().run());
+
         self.spawn("memory limits", self.quotas.clone().enforce());
         self.spawn("tag invalidation", self.quotas.clone().remove_invalidated());
+
         self.spawn(
             "keyspace events",
             publish_keyspace_events(self.requests.clone(), self.node.resp_bridge().clone()),
@@ -268,10 +277,12 @@ impl ControlPlane {
             "sentinel events",
             self.sentinel.clone().publish_switches(self.node.resp_bridge().clone()),
         );
+
         self.spawn("cluster join", self.bootstrap.clone().bootstrap_or_join());
         let node = self.node.clone();
         self.spawn("user registry", async move {
-            // An old password must not work in the meantime, and none does until the users are confirmed.
+            // Apply the configured users first, so that an old password never works. No password is accepted
+            // until the users are confirmed.
             configured::apply_changes(&node).await;
             node.users().clone().confirm_users().await;
         });
@@ -322,7 +333,7 @@ struct Stores {
 
 /// Opens the log and the snapshots.
 ///
-/// A node that is `in_cluster` must have a log. If it is gone, for example because its volume is not mounted,
+/// A node that is `in_cluster` must have a log. If it is gone, for example because its disk is not mounted,
 /// the node's votes are gone too. With an empty log in its place, this voter could vote twice. Once it is
 /// certain that the log is there, the snapshots are opened and loaded while the log is read.
 async fn open_stores(
@@ -335,6 +346,7 @@ async fn open_stores(
     let limits = snapshot_limits(config);
     let data_dir = config.data_dir.clone();
     let snapshot_dir = config.data_dir.join("snapshots");
+
     let (found_tx, found) = oneshot::channel();
     let log = blocking::run(move || {
         progress.at(StartPhase::Log(0, 0));
@@ -347,6 +359,7 @@ async fn open_stores(
         progress.at(StartPhase::Snapshots);
         log
     });
+
     let snapshots = async {
         found.await.context("the write-ahead log could not be opened")?;
         let snapshots = match snapshots {
@@ -356,6 +369,7 @@ async fn open_stores(
         let loads = SnapshotPreloads::begin(&snapshots);
         anyhow::Ok((snapshots, loads))
     };
+
     let (log, snapshots) = tokio::join!(log, snapshots);
     let opened = log?.and_then(|log| snapshots.map(|(snapshots, loads)| Stores { log, snapshots, loads }));
     opened.with_context(|| format!("opening {}", config.data_dir.display()))

@@ -138,18 +138,21 @@ impl Backups {
         if let Some(since) = &since {
             check_base(since, &metadata.cluster_id)?;
         }
+
         let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
         let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
         let metadata = &checkpoint.metadata;
+
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
-        // The number of a deleted namespace may belong to another namespace in the cluster that restores
-        // this.
+        // Deleted namespaces are left out, because their numbers may belong to other namespaces in the
+        // cluster that restores this backup.
         let numbered =
             metadata.settings.keys().filter(|id| **id < NUMBERED_NAMESPACES).map(|id| (*id, id.to_string()));
         let namespaces = numbered.chain(named).map(|(id, name)| {
             (id, SavedNamespace { name, settings: metadata.settings.get(&id).cloned().unwrap_or_default() })
         });
+
         let head = BackupHead {
             id: random_id(),
             cluster_id: metadata.cluster_id.clone(),
@@ -175,6 +178,7 @@ impl Backups {
                 })
                 .collect(),
         };
+
         let (pages, receiver) = mpsc::channel(BACKUP_PAGES_AHEAD);
         task::spawn(async move { checkpoint.read(&pages).await });
         let writer = BackupWriter::default();
@@ -217,6 +221,9 @@ impl Backups {
         let metadata = self.metadata.refresh().await?;
         let ids: BTreeMap<GroupId, u64> =
             metadata.groups.keys().map(|&group| (group, FrozenViews::new_id())).collect();
+
+        // With several groups, first pause all their logs, so that the checkpoints are consistent with each
+        // other.
         let mut paused = BTreeMap::new();
         let must_pause = ids.len() > 1;
         mutant!(StaggeredCheckpoints => let must_pause = false);
@@ -228,6 +235,7 @@ impl Backups {
             });
             paused.extend(try_join_all(requests).await?);
         }
+
         let requests = ids.iter().map(async |(&group, &id)| {
             let cut = paused.contains_key(&group).then(|| GroupCut::of(group, &paused));
             let request = AdminRequest::Checkpoint { group, id, cut, base_versions: base_versions.to_vec() };
@@ -237,6 +245,7 @@ impl Backups {
             view.is_bulk = true;
             Ok::<_, Error>(Some(((group, info), (group, view))))
         });
+
         // Until a resolver has queried the participants, the coordinator can still abort. The queries wait
         // for the end of the pause, so that they precede the deletion of the commit records.
         let unconfirmed = cut::unconfirmed_commits(&paused);
@@ -245,11 +254,13 @@ impl Backups {
             mutant!(BackupSkipsQuery => break);
             queries.push(self.requests.resolver.fetch_decision(id, participants));
         }
+
         // All requests finish, so that every checkpoint is released if one fails.
         let (taken, decisions) = tokio::join!(join_all(requests), join_all(queries));
         let taken: Result<Option<Vec<_>>> = taken.into_iter().collect();
         let have_committed = decisions.iter().all(|decision| *decision == Some(true));
         let Some(taken) = taken?.filter(|_| have_committed) else { return Ok(None) };
+
         let (groups, views) = taken.into_iter().unzip();
         let checkpoint = ClusterCheckpoint { backups: self.clone(), metadata, groups, views };
         let disagreeing = checkpoint.groups_with_other_namespaces();
@@ -289,6 +300,7 @@ impl Backups {
         base_versions: Vec<SavedSlots>,
     ) -> Result<Option<CheckpointInfo>> {
         let replica = self.storage.replica(group)?;
+
         let (map, cut) = if let Some(cut) = cut {
             // A node without a replica may have had to guess the leader.
             if !replica.leads() {
@@ -308,6 +320,7 @@ impl Backups {
             (map, cut)
         };
         let (map, version) = blocking::compute(move || map.into_checkpoint(|id| cut.has_committed(id))).await;
+
         // The next incremental backup relies on these versions, so they must survive a power loss: force a
         // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
         // backed up.
@@ -316,6 +329,7 @@ impl Backups {
         if metadata.is_none_or(|metadata| metadata.defers_syncs()) {
             replica.reads().tick().await.map_err(|error| not_leader_error(group, error))?;
         }
+
         let view = CheckpointInfo {
             node: self.storage.id,
             slots: map.owned().1.spans(),

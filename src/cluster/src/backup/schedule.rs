@@ -23,8 +23,10 @@ impl Backups {
     pub(crate) async fn run_backup_schedule(self: Arc<Self>) {
         let mut pause = BACKUP_CHECK_INTERVAL;
         let mut changes = Changes::of(&self.storage, &self.metadata);
+
         loop {
             sleep(std::mem::replace(&mut pause, BACKUP_CHECK_INTERVAL)).await;
+
             let is_in_charge = self.storage.leads(META_GROUP) && !self.storage.is_draining();
             let metadata = self.metadata.get().filter(|_| is_in_charge);
             let Some(schedule) = metadata.and_then(|metadata| metadata.backups.clone()) else {
@@ -34,6 +36,7 @@ impl Backups {
             if !schedule.is_due(wall_ms()) {
                 continue;
             }
+
             let started_ms = wall_ms();
             if let Some(ahead_ms) = schedule.ahead_ms(started_ms) {
                 tracing::warn!(ahead_ms, "the backup schedule has a time in the future; check the clocks");
@@ -46,6 +49,7 @@ impl Backups {
                 }
                 Err(error) => (None, Err(error.to_string())),
             };
+
             let error = result.err().map(|reason| one_line(&format!("node {}: {reason}", self.storage.id)));
             if let Err(error) = self.record_attempt(&schedule, taken_ms, error.as_deref()).await {
                 tracing::warn!(%error, "failed to record the result of the backup; it will be repeated");
@@ -61,6 +65,7 @@ impl Backups {
     async fn take_backup(self: &Arc<Self>, schedule: &BackupSchedule) -> BackupResult<SavedBackup> {
         let destination = BackupStorage::new(&schedule.location)?;
         let cluster_id = self.storage.cluster_id().unwrap_or_default();
+
         // A directory that does not exist yet contains no backups.
         let all = destination.list().await.unwrap_or_default();
         let base_since_ms = self.storage.time_of(META_GROUP).saturating_sub(schedule.full_every_ms);
@@ -78,6 +83,7 @@ impl Backups {
                 None
             }
         };
+
         let backup_stream =
             self.start(since.map(|full| full.head), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
         let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;

@@ -232,12 +232,14 @@ impl BackupKeys {
             base.page = base.file.page().await?.unwrap_or_default();
             base.has_ended = base.page.is_empty();
         }
+
         // The incremental backup lists which keys are unchanged, so it must be read past this page's last
         // slot first.
         if self.through <= base.page.last().map_or(SLOTS, BackupRecord::slot) {
             self.read_newer(&mut base.unchanged).await?;
             return Ok(true);
         }
+
         for record in std::mem::take(&mut base.page) {
             if let BackupRecord::Key(key) = record
                 && key
@@ -249,6 +251,7 @@ impl BackupKeys {
                 self.found.push_back(key);
             }
         }
+
         if base.has_ended && !base.unchanged.is_empty() {
             return Err(self.newer.damaged(format!(
                 "its base backup {} lacks keys that this incremental backup \

@@ -80,12 +80,14 @@ impl BackupStorage {
                 redact_url(address)
             )));
         }
+
         if let Some(path) = address.strip_prefix("file://") {
             return Ok(Self::Dir(path.into()));
         }
         if !has_scheme(address) {
             return Ok(Self::Dir(address.into()));
         }
+
         // As a relative path, a mistyped URL would give a local backup that the user believes to be off-site.
         if !address.starts_with(BUCKET) {
             return Err(BackupStorageError::Storage(format!(
@@ -93,6 +95,7 @@ impl BackupStorage {
                 redact_url(address)
             )));
         }
+
         #[cfg(feature = "s3")]
         return Bucket::new(address).map(Self::Bucket);
         #[cfg(not(feature = "s3"))]

@@ -77,6 +77,7 @@ async fn copy(
     let mut end = None;
     let mut bytes = 0;
     let mut before = Vec::new();
+
     while let Some(chunk) = stream.next().await {
         let chunk = chunk.map_err(|error| BackupStorageError::Cluster(error.to_string()))?;
         reader.push(&chunk);
@@ -98,6 +99,8 @@ async fn copy(
                 }
             }
         }
+
+        // The file is created only when the header has arrived, so earlier chunks are buffered until then.
         bytes += chunk.len() as u64;
         before.push(chunk);
         if let Some((_, writer)) = writing {
@@ -106,6 +109,7 @@ async fn copy(
             }
         }
     }
+
     head.zip(end).map(|(head, end)| CompleteStream { head, end, bytes }).ok_or_else(interrupted)
 }
 

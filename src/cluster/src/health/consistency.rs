@@ -122,9 +122,12 @@ impl ConsistencyChecks {
 
     async fn check(&self, group: GroupId) -> Result<Comparison> {
         let view = self.admin.view_from_leader(group).await?;
+        // Every replica computes its digests when it applies this command, so they describe the same log
+        // index.
         let id = random::bits64();
         let batch = Batch::new(&[Command::Verify(Verify { id })]);
         self.node.requests().writer.write_group(group, batch, Instant::now() + ADMIN_RPC_TIMEOUT).await?;
+
         let replicas: Vec<NodeId> = view.replicas.iter().map(|replica| replica.node).collect();
         let deadline = Instant::now() + whole_state_timeout(view.bytes.unwrap_or(0));
         // A replica that receives a snapshot applies no entries.
@@ -136,12 +139,14 @@ impl ConsistencyChecks {
         .await;
         let mut reports: BTreeMap<NodeId, (u64, Digests)> =
             replicas.iter().zip(reports).filter_map(|(&node, report)| Some((node, report?))).collect();
+
         // If the command is in the log twice, a replica may have skipped the first.
         let index = reports.values().map(|(index, _)| *index).min();
         let index = index.ok_or_else(|| {
             Error::of_read(ErrorKind::Timeout, "no replica reported its digests").group(group)
         })?;
         reports.retain(|_, (own, _)| *own == index);
+
         let digests: BTreeMap<NodeId, Digests> =
             reports.into_iter().map(|(node, (_, digests))| (node, digests)).collect();
         let missing = replicas.into_iter().filter(|node| !digests.contains_key(node)).collect();

@@ -141,12 +141,14 @@ impl Events {
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut own = reports.published.subscribe();
         let mut others = self.storage.transport.watch_reports();
+
         loop {
             sleep(VERDICT_INTERVAL).await;
             if self.running_peers().iter().any(|&peer| peer < self.storage.id) {
                 changes.next().await;
                 continue;
             }
+
             let judged = reports.without_load();
             let Ok(ClusterView { groups, health, .. }) = status.cluster().await else { continue };
             let mut events = Vec::new();
@@ -156,6 +158,9 @@ impl Events {
             }
             events.extend(self.new_verdict(None, health.state, &health.reasons.join("; ")));
             self.publish(events).await;
+
+            // While the cluster is available, wait for a change instead of querying all nodes at every
+            // interval.
             if health.state == HealthState::Available {
                 let news = async {
                     while reports.without_load() == judged {
@@ -193,8 +198,8 @@ impl Events {
         })
     }
 
-    /// Returns the events that this node must report. Without earlier facts, those that other nodes know too
-    /// are no news.
+    /// Returns the events that this node must report. On the first pass, when `before` is `None`, facts that
+    /// other nodes also know are not reported.
     fn changes(&self, before: Option<Facts>, now: &mut Facts, metadata: &ClusterMetadata) -> Vec<Event> {
         let is_first = before.is_none();
         let mut before = before.unwrap_or_default().0;
@@ -210,6 +215,7 @@ impl Events {
                 });
             }
         };
+
         for (key, fact) in &mut now.0 {
             match before.remove(key) {
                 Some(known) => fact.ended = known.ended,
@@ -219,6 +225,7 @@ impl Events {
                 None => report(fact, &fact.began),
             }
         }
+
         for fact in before.values() {
             report(fact, &fact.ended);
         }
@@ -244,6 +251,7 @@ impl Events {
         for group in self.storage.replicas.all() {
             facts.add_replica(me, &group);
         }
+
         for (node, health) in self.storage.transport.healths() {
             if health.state == PeerState::Down && self.storage.transport.last_contact(node).is_some() {
                 let ended = format!("Node {node} is reachable again.");
@@ -255,10 +263,12 @@ impl Events {
                 );
             }
         }
+
         if self.storage.is_disk_full() {
             let ended = format!("The disk of node {me} has free space again.");
             facts.add("node", Reporter::ThisNode, format!("The disk of node {me} is full."), Some(ended));
         }
+
         for group in self.storage.replicas.repairs().into_iter().map(|need| need.group) {
             let began = format!(
                 "Node {me} needs a snapshot of group {group} from a peer, because its own is corrupt or missing."
@@ -301,6 +311,7 @@ impl Facts {
                 if metadata.replaced.contains(node) { ", because it came back without its data" } else { "" };
             self.add("membership", leader, format!("Node {node} is being drained{why}."), None);
         }
+
         for operation in &metadata.operations {
             self.add_keyed(
                 "operation",
@@ -309,6 +320,7 @@ impl Facts {
                 None,
             );
         }
+
         for (name, value) in &metadata.config {
             self.add("settings", leader, format!("{name} is {value} now."), None);
             let ended = format!("{name} has returned to the value that each node was started with.");
@@ -334,6 +346,7 @@ impl Facts {
                 Some("Rebalancing has resumed.".to_owned()),
             );
         }
+
         for mismatch in &metadata.consistency.mismatches {
             let began = format!("The consistency check has failed: {mismatch}.");
             let ended = format!("Group {} is no longer inconsistent.", mismatch.group);
@@ -348,6 +361,7 @@ impl Facts {
             let began = format!("Group {group} has the {} now.", named("voter", &view.summary.voters));
             self.add("membership", Reporter::Leader(group), began, None);
         }
+
         if let Some(term) = view.summary.term.filter(|_| replica.leads()) {
             self.add(
                 "election",
@@ -356,6 +370,7 @@ impl Facts {
                 None,
             );
         }
+
         for (node, transfer) in
             view.replicas.iter().filter_map(|replica| Some((replica.node, replica.transfer?)))
         {

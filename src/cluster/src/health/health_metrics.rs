@@ -39,6 +39,7 @@ pub(super) fn transfers<'a>(
     let migrations =
         operations.filter_map(|operation| operation.transfer).filter(|own| own.phase == TransferPhase::Slots);
     all.extend(migrations.map(|transfer| (String::new(), String::new(), transfer)));
+
     let mut gauge = |name, help, value: fn(&Transfer) -> Option<u64>| {
         let mut family = scrape.gauge(name, help);
         for (group, peer, transfer) in &all {
@@ -47,6 +48,7 @@ pub(super) fn transfers<'a>(
             }
         }
     };
+
     gauge("quorate_transfer_done_bytes", "Bytes transferred in the current phase.", |transfer| {
         Some(transfer.done_bytes)
     });

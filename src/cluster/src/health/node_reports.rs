@@ -34,6 +34,7 @@ impl NodeReports {
     pub(crate) fn own(&self) -> NodeReport {
         let storage = self.node.storage();
         let metadata = self.node.metadata_store().get();
+
         let mut led = Vec::new();
         for replica in storage.replicas.all().into_iter().filter(|replica| replica.leads()) {
             let status = replica.status();
@@ -52,6 +53,7 @@ impl NodeReports {
                 failure_tolerance: health.unwrap_or_default().failure_tolerance,
             });
         }
+
         NodeReport {
             is_stopping: storage.is_draining(),
             disk_shortage: storage.disk.state().shortage,
@@ -116,9 +118,11 @@ impl NodeReports {
         let mut service = self.service.subscribe();
         let mut operations_before = 0;
         let mut active_at = Instant::now();
+
         loop {
             self.monitor_peers();
             let report = self.own();
+
             let [hits, misses] = self.node.requests().operations.hits_and_misses();
             let operations = storage.entries_written() + hits + misses;
             let is_new = self.published.borrow().as_ref() != Some(&report);
@@ -127,10 +131,12 @@ impl NodeReports {
             }
             operations_before = operations;
             storage.activity.set_idle(active_at.elapsed() >= IDLE_AFTER);
+
             if is_new {
                 storage.transport.publish_report(wire::encode(|out| put_value(out, &report)));
                 self.published.send_replace(Some(report));
             }
+
             let has_changed = tokio::select! {
                 biased;
                 has_changed = changes.within(REPORT_INTERVAL) => has_changed,
@@ -140,7 +146,7 @@ impl NodeReports {
             if has_changed {
                 active_at = Instant::now();
                 storage.activity.set_idle(false);
-                // Changes come in bursts.
+                // Changes come in bursts, so wait briefly and report the whole burst at once.
                 sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
             }
         }

@@ -127,17 +127,21 @@ impl NodeMonitor {
         // The lowest resident memory outside maps and log since memory was last returned to the OS.
         let mut overhead_min = u64::MAX;
         let mut next_warning = Instant::now();
+
         loop {
             self.storage.watch_replicas();
             self.storage.close_diverged().await;
             self.storage.check_views();
             cluster_time::log_if_behind(&self.storage, &self.requests);
             cluster_time::log_wall_clock_steps(&self.storage, &self.requests);
+
             quorate_alloc::free_cached_blocks();
             quorate_alloc::measure_gaps();
             if Instant::now() >= next_warning && self.warn_of_gaps() {
                 next_warning = Instant::now() + GAP_WARNING_INTERVAL;
             }
+
+            // Return memory to the OS once the overhead has grown enough since its lowest point.
             let used = self.storage.measure_memory();
             let overhead =
                 quorate_alloc::resident_bytes().map_or(0, |resident| resident.saturating_sub(used));
@@ -148,6 +152,7 @@ impl NodeMonitor {
                 overhead_min = u64::MAX;
                 blocking::spawn(quorate_alloc::trim);
             }
+
             self.transfer_leaders_if_disk_full().await;
             self.storage.activity.next_round(RECONCILE_INTERVAL).await;
         }

@@ -60,6 +60,7 @@ impl Status {
     pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
+
         NodeView {
             id: self.storage.id,
             http: self.me.http.clone(),
@@ -123,10 +124,12 @@ impl Status {
         let mut scrape = Scrape::default();
         let help = "1 if the default namespace has eviction enabled and some keys may be evicted.";
         scrape.gauge("quorate_eviction_enabled", help).value(self.evicts());
+
         let metadata = self.metadata.get();
         let led = self.storage.replicas.all().into_iter().filter(|group| group.leads());
         let led: Vec<GroupView> = led.map(|group| self.judged(group.status().view(false))).collect();
         health_metrics::groups(&led, &mut scrape);
+
         let FailureTolerance { nodes, zones } = self.availability.failure_tolerance();
         let help =
             "Further nodes or zones that may fail without stopping any group, as this node sees the cluster.";
@@ -135,6 +138,7 @@ impl Status {
             "1 if automatic rebalancing is paused, so that the replicas of a dead node are not replaced.";
         let is_paused = metadata.as_ref().is_some_and(|metadata| !metadata.rebalances);
         scrape.gauge("quorate_rebalancing_paused", help).value(is_paused);
+
         let operations = metadata.iter().flat_map(|metadata| metadata.running());
         health_metrics::transfers(
             &led,
@@ -145,6 +149,7 @@ impl Status {
             &metadata.map(|metadata| metadata.consistency.clone()).unwrap_or_default(),
             &mut scrape,
         );
+
         scrape.encode()
     }
 
@@ -274,8 +279,9 @@ impl Status {
         let (nodes, groups) = futures_util::future::join(self.nodes(), self.groups()).await;
         let nodes = nodes?;
         let mut groups = groups?;
-        // A leader notices a failure only after some heartbeats, but a script asks about the next node at
-        // once.
+
+        // A leader notices a failed follower only after some heartbeats, but a script that restarts nodes
+        // checks the next node at once. So a replica on a node that is down never counts as caught up.
         let is_down = |id| nodes.iter().any(|node| node.id == id && node.state == NodeState::Down);
         for view in &mut groups {
             for replica in &mut view.replicas {
@@ -283,6 +289,7 @@ impl Status {
             }
         }
         let groups: Vec<GroupView> = groups.into_iter().map(|view| self.judged(view)).collect();
+
         let mut cluster = ClusterView {
             cluster_id: metadata.cluster_id.clone(),
             epoch: metadata.epoch,
@@ -297,6 +304,7 @@ impl Status {
             consistency: metadata.consistency.clone(),
             backups: metadata.backups.as_ref().map(|schedule| schedule.status(clock::wall_ms())),
         };
+
         cluster.health = HealthView::of(&cluster);
         Ok(cluster)
     }
@@ -351,14 +359,14 @@ impl Status {
         ReadyView { ready, checks }
     }
 
-    /// Explains which replicas this node must still take over: those of its predecessor, which lost its
-    /// volume, or any that the groups lack when it joins. Until then a rolling update must not restart
-    /// another node.
+    /// Explains which replicas this node must still receive: those of its predecessor, which lost its disk,
+    /// or any that the groups lack when it joins. Until then a rolling update must not restart another node.
     fn awaited_replicas(&self, metadata: &ClusterMetadata) -> Option<String> {
         let me = self.storage.id;
         let Some(own) = metadata.nodes.get(&me) else {
             return Some("the cluster does not list this node".to_owned());
         };
+
         let is_predecessor = |node: &NodeId| {
             *node != me && metadata.nodes.get(node).is_some_and(|other| other.peer == own.peer)
         };
@@ -368,6 +376,7 @@ impl Status {
         if !(has_predecessor || self.is_new.load(Ordering::Relaxed) && metadata.rebalances) {
             return None;
         }
+
         // A member counts even if it seems down, because a starting node has not reached its peers yet.
         let lacks_replicas = |members: &BTreeSet<NodeId>, wanted: usize| {
             let is_host = |node: &&NodeId| {
@@ -376,6 +385,7 @@ impl Status {
             members.difference(&metadata.replaced).count()
                 < wanted.min(metadata.nodes.keys().filter(is_host).count())
         };
+
         let mut lacking: Vec<GroupId> = metadata
             .groups
             .iter()
@@ -391,6 +401,7 @@ impl Status {
         if lacks_replicas(&meta_voters, metadata.voters_target(META_GROUP).min(META_VOTERS_TARGET)) {
             lacking.insert(0, META_GROUP);
         }
+
         let paused = if metadata.rebalances {
             String::new()
         } else {
@@ -477,6 +488,7 @@ impl Status {
         let is_excused = |group: GroupId| serves_any_group && self.is_exempt_from_checks(group);
         let groups: Vec<_> = all.iter().filter(|group| !is_excused(group.id())).collect();
         let checked = if groups.len() == all.len() { "all groups" } else { "all groups that have a leader" };
+
         let check = |name: &str, problem: Option<String>, otherwise: &str| ReadyCheck {
             name: name.into(),
             ok: problem.is_none(),
@@ -487,6 +499,7 @@ impl Status {
                 groups.iter().filter(|group| !test(group)).map(|group| group.id()).collect();
             check(name, (!failing.is_empty()).then(|| format!("not {failing:?}")), checked)
         };
+
         let mut leaders = check_groups("leaders", &|group| group.status().leader().is_some());
         if leaders.ok && self.availability.is_unavailable() {
             leaders.ok = false;
@@ -495,6 +508,7 @@ impl Status {
         let caught_up = check_groups("caught-up", &|group| group.status().caught_up_within(CAUGHT_UP_LAG));
         let slots =
             check_groups("slots", &|group| group.id() == META_GROUP || group.map().read().owned().0 > 0);
+
         let waiting = self.metadata.get().is_none().then(|| self.storage.describe_wait());
         let disk = self.disk_problem();
         let replicas = &self.storage.replicas;
@@ -503,6 +517,7 @@ impl Status {
         let closed = closed.filter(|&group| !is_excused(group));
         let repairs: Vec<String> = closed.filter_map(|group| replicas.why_kept_closed(group)).collect();
         let tasks = self.dead_tasks();
+
         vec![
             check("joined", waiting, "in a cluster"),
             leaders,

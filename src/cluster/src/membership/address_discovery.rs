@@ -3,9 +3,9 @@
 //!
 //! Addresses are stored in the cluster metadata, but updating it needs a quorum, which nodes cannot form
 //! without knowing each other's addresses. So while a node is unreachable, this node queries its seeds, the
-//! known and reported addresses of that node, and one reachable node. The transport handshake ensures
-//! that only nodes of this cluster respond. A response is trusted only for the sender's own address; the
-//! other addresses in it are hints for the next round. Once there is a quorum, each node writes its own
+//! known and reported addresses of that node, and one reachable node. The transport handshake ensures that
+//! only nodes of this cluster respond. A response is trusted only for the sender's own address; the other
+//! addresses in it are hints for the next iteration. Once there is a quorum, each node writes its own
 //! addresses to the metadata.
 
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ use crate::reconcile_failures::Failures;
 pub(crate) struct DiscoveredAddresses {
     /// Addresses that nodes reported as their own.
     found: Addresses,
-    /// Second-hand addresses of unreachable nodes, to be queried in the next round.
+    /// Second-hand addresses of unreachable nodes, to be queried in the next iteration.
     hints: BTreeSet<String>,
 }
 

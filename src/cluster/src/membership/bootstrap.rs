@@ -10,7 +10,7 @@
 //! when that coordinator reports that it has no cluster and is not coordinating. [`SeedSurvey`] chooses the
 //! initial nodes so that the promises of two bootstraps must conflict.
 //!
-//! A node with `--auto-id` may have lost its volume. It therefore bootstraps only if all seeds are fresh, and
+//! A node with `--auto-id` may have lost its disk. It therefore bootstraps only if all seeds are fresh, and
 //! when it joins, it replaces the members that have its peer address (`docs/design/membership.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +53,7 @@ pub struct Bootstrap {
     metadata: Arc<MetadataStore>,
     /// This node's advertised addresses.
     me: NodeSpec,
-    /// A signal that starts the next round of reconciliation early.
+    /// A signal that starts the next iteration of reconciliation early.
     reconcile_soon: Arc<Notify>,
     /// The tasks that are aborted when the node stops.
     tasks: Arc<Mutex<Vec<AbortHandle>>>,
@@ -591,6 +591,7 @@ impl Bootstrap {
     ) -> anyhow::Result<()> {
         let Some(cluster) = identity.cluster else { return Ok(()) };
         self.enter(cluster.clone())?;
+
         let deps = self.storage.replicas.deps().clone();
         let mut stored = BTreeSet::from([META_GROUP]);
         stored.extend(deps.log.groups());
@@ -603,13 +604,16 @@ impl Bootstrap {
                 groups.push(group);
             }
         }
+
         let all = groups.len();
         progress.at(StartPhase::Groups(0, all));
         self.storage.replicas.open_all(groups, |opened| progress.at(StartPhase::Groups(opened, all))).await?;
+
         // The groups have loaded their snapshots, so the store can close the files that it opened for this.
         if let Err(error) = blocking::run(move || deps.snapshots.sweep()).await? {
             tracing::warn!(%error, "old snapshots could not be removed");
         }
+
         if let Some(plan) = cluster.bootstrap {
             self.open_initial_groups(&plan).await?;
         }

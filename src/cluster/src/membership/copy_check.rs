@@ -67,6 +67,7 @@ pub(crate) async fn check(
         file.identity.address = OwnAddress::recorded(address);
         return Ok(());
     };
+
     tracing::info!(recorded, address, "this node's address has changed; checking that it is not a copy");
     let own = recorded.iter().chain(&pending);
     let addrs: BTreeSet<String> = own.chain(cluster.peers.values()).chain(&config.seeds).cloned().collect();
@@ -81,6 +82,7 @@ pub(crate) async fn check(
         Some(Duplicate { addr, relay: None }) => format!("at {addr}"),
         Some(Duplicate { addr, relay: Some(relay) }) => format!("as a peer of node {relay} at {addr}"),
     };
+
     file.set_original(Some(original.clone()))
         .with_context(|| format!("marking this data directory as a copy of the node that runs {original}"))?;
     refuse_known_copy(config, &file.identity)

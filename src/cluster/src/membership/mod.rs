@@ -154,6 +154,7 @@ impl Membership {
         if !replica.leads() {
             return Err(change_error(group, ChangeError::NotLeader(replica.status().leader())));
         }
+
         let lock = self.lock(group).await?;
         let voters = replica.status().voters();
         let mut operation = self.operations.create(change.kind(), Some(group), Some(change.node()));
@@ -164,6 +165,8 @@ impl Membership {
             operation.reason = Some(reason.clone());
         }
         self.prepare_change(&replica, change).await?;
+
+        // Record the operation in the cluster metadata before the change begins.
         let record = |metadata: &mut ClusterMetadata| {
             if change.adds() {
                 check_addition(metadata, group, change)?;
@@ -173,6 +176,7 @@ impl Membership {
             Ok(MetadataChange::Write(manual))
         };
         let manual = self.metadata.update(record).await?;
+
         let membership = self.clone();
         let id = operation.id.clone();
         self.operations.spawn(&operation, async move {
@@ -183,10 +187,11 @@ impl Membership {
                 };
                 membership.metadata.update(end).await.map_err(partly_applied)?;
             }
+
             // Unlock first: a client that sees the operation finish may request the next change immediately.
             drop(lock);
-            // The rebalancer and other operations repeat their own changes, but an operator should not have
-            // to.
+            // If this node has lost the leadership, repeat an operator's change once the group has a leader.
+            // The rebalancer and other operations repeat their own changes.
             if matches!((&origin, &result), (ChangeOrigin::Operator, Err(ChangeError::NotLeader(_))))
                 && timeout(CHANGE_LEADER_WAIT, membership.await_leader(&replica)).await.is_ok()
             {
@@ -194,6 +199,7 @@ impl Membership {
             }
             result.map_err(|error| change_error(group, error))
         });
+
         Ok(operation)
     }
 
@@ -278,6 +284,7 @@ impl Membership {
                 never = self.report_transfer(replica, node, operation) => match never {},
             }
         };
+
         match change {
             GroupChange::AddVoter(_) if replica.status().voters().contains(&node) => {}
             GroupChange::AddVoter(_) => {
@@ -292,13 +299,15 @@ impl Membership {
                 }
             }
             GroupChange::AddLearner(_) => catch_up().await?,
-            // Every node needs a replica of the cluster metadata.
+            // A voter of the meta group only becomes a learner, because every node needs a replica of the
+            // cluster metadata.
             GroupChange::RemoveVoter(_) if replica.id() == META_GROUP => {
                 return replica.members().demote(node).await;
             }
             GroupChange::RemoveVoter(_) => replica.members().remove_voter(node).await?,
             GroupChange::RemoveLearner(_) => replica.members().remove_learner(node).await?,
         }
+
         self.record_replica(replica.id(), change).await.map_err(|e| ChangeError::Unknown(e.to_string()))?;
         if !change.adds() {
             self.admin.notify_removed(node, replica.id()).await;
@@ -363,8 +372,8 @@ impl Membership {
     }
 
     async fn remove_abandoned_learner(&self, group: &Arc<Group>) -> Result<()> {
-        // With the lock, no addition starts on this node. One on an earlier leader is recorded in the latest
-        // metadata.
+        // The lock prevents an addition from starting on this node. An addition that started on an earlier
+        // leader is recorded in the latest metadata.
         let Some(_changing) = self.changing.try_lock(group.id()) else { return Ok(()) };
         let (metadata, _) = self.metadata.read_as_leader(group).await?;
         let Some(node) = abandoned_learner(&metadata, group) else { return Ok(()) };
@@ -438,7 +447,8 @@ impl Membership {
             for group in self.data_groups_of(&metadata, node).await {
                 self.remove_from(group, node).await?;
             }
-            // Leaving the metadata cannot be undone, and the first check may be old by now.
+            // Check the quorum again, because the removal from the metadata cannot be undone, and the first
+            // check may be outdated by now.
             self.check_removal(META_GROUP, node).await.map_err(partly_applied)?;
             let expel = |metadata: &mut ClusterMetadata| {
                 let is_removed = metadata.remove_node(node);

@@ -158,7 +158,7 @@ impl SeedSurvey {
             return Some("waiting to join a cluster (to create one, set --bootstrap-expect)".to_owned());
         }
 
-        // A node with `--auto-id` may have lost its volume, and its cluster may survive on a missing seed.
+        // A node with `--auto-id` may have lost its disk, and its cluster may survive on a missing seed.
         if !self.missing.is_empty() && self.candidates.values().any(|node| node.replaces) {
             let wait = "waiting to join a cluster through a majority of its nodes, or to bootstrap one once all \
                 seeds respond and are empty";

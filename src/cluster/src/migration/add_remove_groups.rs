@@ -110,6 +110,7 @@ impl Migration {
                 "every node is down, full or has the maximum of {REPLICAS_MAX} replicas; add a node"
             ))
         })?;
+
         let group = self
             .metadata
             .update(|metadata| match metadata.add_group(first) {
@@ -117,6 +118,8 @@ impl Migration {
                 None => Err(conflict("the cluster already has the maximum number of groups")),
             })
             .await?;
+
+        // The group begins on one node. Once it has a leader, add the other voters one at a time.
         let until = Instant::now() + CHANGE_RETRY_MAX;
         loop {
             let (metadata, _) = self.metadata.read().await?;
@@ -146,6 +149,7 @@ impl Migration {
                 NodeTrust::Suspect
             }
         };
+
         let nodes = metadata.nodes.iter();
         let nodes = nodes.map(|(&id, node)| (id, PlacedNode { zone: node.zone.clone(), trust: trust(id) }));
         let groups = metadata.groups.iter();
@@ -159,6 +163,7 @@ impl Migration {
                 },
             )
         });
+
         Placement {
             replication_factor: metadata.replication_factor,
             nodes: nodes.collect(),

@@ -1,7 +1,8 @@
 //! The source side of an online slot migration: copies slots to another group while clients keep using them.
 //!
-//! The source copies a frozen view and then the keys changed since, in rounds. Clients wait only during the
-//! cut-over: from when the source stops serving the slots until the destination has the last changes.
+//! The source copies a frozen view and then the keys changed since, in several passes. Clients wait only
+//! during the cut-over: from when the source stops serving the slots until the destination has the last
+//! changes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -63,12 +64,12 @@ struct Destination<'a> {
     sent: SentCollections,
 }
 
-/// Throttles a copy while other writes use this node's disk. It checks the log after each round of chunks.
+/// Throttles a copy while other writes use this node's disk. It checks the log after each batch of chunks.
 struct CopyThrottle<'a> {
     copier: &'a SlotCopier,
-    /// The number of chunks in flight, which is also the size of a round.
+    /// The number of chunks in flight, which is also the size of a batch.
     concurrency: usize,
-    /// When the round started. `entries` is the log's entry count at that time, and `chunks` counts the
+    /// When the batch started. `entries` is the log's entry count at that time, and `chunks` counts the
     /// chunks applied since.
     started: Instant,
     entries: u64,
@@ -78,7 +79,7 @@ struct CopyThrottle<'a> {
 }
 
 impl<'a> CopyThrottle<'a> {
-    /// Starts a round, at full concurrency if the disk was idle in the last one.
+    /// Starts a batch, at full concurrency if the disk was idle in the last one.
     fn begin(copier: &'a SlotCopier) -> Self {
         let is_idle = copier.is_disk_idle();
         Self {
@@ -91,7 +92,7 @@ impl<'a> CopyThrottle<'a> {
         }
     }
 
-    /// Counts an applied chunk. Returns `true` if it completes a round that saw other writes.
+    /// Counts an applied chunk. Returns `true` if it completes a batch that saw other writes.
     fn must_pause(&mut self) -> bool {
         self.chunks += 1;
         if self.chunks < self.concurrency {
@@ -109,7 +110,7 @@ impl<'a> CopyThrottle<'a> {
         are_others
     }
 
-    /// Pauses to leave the disk to other writes. No chunk may be in flight, or the next round would end
+    /// Pauses to leave the disk to other writes. No chunk may be in flight, or the next batch would end
     /// immediately and miss them.
     ///
     /// A copy that was undisturbed only reduces its concurrency the first time, since the writes may have
@@ -184,6 +185,7 @@ impl SlotCopier {
         for keys in large.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
             destination.copy(followed.copy_keys(keys.iter().cloned()), followed.replica().now_ms()).await?;
         }
+
         // Catch up on the keys changed meanwhile, so that few are left for the cut-over.
         for _ in 0..MIGRATION_ROUNDS_MAX {
             let changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
@@ -193,8 +195,10 @@ impl SlotCopier {
                 break;
             }
         }
+
         // Cut-over: the source stops serving the slots, so the next set of changed keys is the last.
         release_slots(followed, to, id).await?;
+
         // The changed keys must include every deletion of a namespace up to this epoch, so it is read first.
         let namespace_epoch = followed.replica().map().read().namespaces().epochs.latest();
         // Keys can still expire. Read the changed keys first, so that the removal versions and the time of
@@ -203,6 +207,7 @@ impl SlotCopier {
         changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
         let given = followed.released_by(id).ok_or_else(tracking_lost)?;
         changed.retain(|copied| given.slots.contains(copied.key.slot()));
+
         destination.commit(followed.replica().id(), given, namespace_epoch, changed).await
     }
 }
@@ -307,7 +312,7 @@ impl<'a> Destination<'a> {
     /// Stages a value and gives it to its key. Returns the number of chunks and the destination's group time.
     async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
         let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
-        // The field deadlines of a hash travel in its chunks.
+        // The expiry times of a hash's fields travel in its chunks.
         entry.content.shift_field_deadlines(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         // No client waits for a migration, so a short `--request-timeout` must not make it fail.
@@ -343,6 +348,7 @@ impl<'a> Destination<'a> {
         let mut throttle = CopyThrottle::begin(self.copier);
         let mut in_flight = FuturesUnordered::new();
         let mut time_ms = self.time_ms;
+
         loop {
             tokio::select! {
                 biased;
@@ -404,6 +410,7 @@ impl<'a> Destination<'a> {
         // Otherwise the source would abort a cut-over that takes a few more round trips.
         let _active = (!large.is_empty()).then(|| self.copier.requests.resolver.active.begin(self.id));
         self.copy_large(&large, None).await?;
+
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
         let ReleasedSlots { slots, epoch, version, expired_requests_until_ms, removed, invalidated } = given;
@@ -413,6 +420,7 @@ impl<'a> Destination<'a> {
         batches
             .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
         try_join_all(batches.into_iter().map(|batch| self.send(batch))).await?;
+
         let id = self.id;
         let taken = slots.clone();
         let take = AcquireSlots {

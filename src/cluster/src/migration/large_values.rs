@@ -54,9 +54,9 @@ impl SentCollections {
 
     /// Returns the chunks that give the destination this value, and assumes that they arrive.
     ///
-    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near deadline is removed from
-    /// the entry. Otherwise a collection whose TTL is renewed all the time could expire at the destination in
-    /// every round.
+    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near expiry time is removed
+    /// from the entry. Otherwise a collection whose TTL is renewed all the time could expire at the
+    /// destination in every pass.
     pub(super) fn send(
         &self,
         key: &Key,

@@ -127,17 +127,20 @@ impl Migration {
         let mut long_steps = 0;
         let mut moved_bytes = 0;
         let mut left_before = u32::MAX;
+
         loop {
             let (metadata, _) = self.metadata.read().await?;
             let table = metadata.table();
             let target = target(&metadata);
             let Some(SlotMove { from, to, slots }) = table.next_move(&target) else { return Ok(()) };
+
             let left = table.distance(&target) as u32;
             // A long step may have succeeded after its call timed out.
             if left < left_before {
                 long_steps = 0;
             }
             left_before = left;
+
             let transfer = progress(moved, moved_bytes, left, started.elapsed());
             let bytes = if moved > 0 { format!(", {transfer}") } else { String::new() };
             let detail = format!(
@@ -153,6 +156,7 @@ impl Migration {
             if !self.operations.refresh(&operation.id, record_progress).await? {
                 return Err(conflict(format!("cancelled; {moved} slots moved")));
             }
+
             let request = AdminRequest::MigrateSlots { group: from, to, slots: slots.spans() };
             let deadline = Instant::now() + MIGRATION_TIMEOUT;
             // Slots move only between groups that have the same namespaces.
@@ -164,6 +168,7 @@ impl Migration {
                 Ok(()) => self.admin.call_leader::<(u32, u64)>(from, &request, deadline).await,
                 Err(error) => Err(error),
             };
+
             // A step that copies a large value continues for as long as it makes progress.
             let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
             let is_long = Instant::now() >= deadline;
@@ -171,6 +176,7 @@ impl Migration {
             if is_running || is_long && long_steps <= MIGRATION_LONG_STEPS_MAX {
                 since = Instant::now();
             }
+
             match result {
                 Ok((given @ 1.., bytes)) => {
                     moved += given;
@@ -210,6 +216,7 @@ impl Migration {
                 "the group is already migrating slots",
             ));
         };
+
         let requested: SlotSet = spans.iter().map(|&(first, last)| (first, last.min(SLOTS - 1))).collect();
         // Some slots may have moved already without the table showing it.
         let slots = requested.intersection(replica.map().read().owned().1);
@@ -217,6 +224,7 @@ impl Migration {
             self.record_slots(&replica).await?;
             return Ok((0, 0));
         }
+
         let bytes_of = |slots: &SlotSet| {
             let usage = replica.map().read().view().count(&slots.spans()).unwrap_or_default();
             usage.values().map(|usage| usage.bytes).sum::<u64>()
@@ -224,6 +232,7 @@ impl Migration {
         let before = slots.clone();
         let bytes_before = bytes_of(&slots);
         let MigratedSlots { slots, epochs } = self.copier.migrate_slots(&replica, to, &slots).await?;
+
         self.metadata
             .update(|metadata| {
                 let is_new = metadata.record_migration([from, to], epochs, &slots);

@@ -309,10 +309,12 @@ impl Placement {
         let weights = self.sizes();
         let loads = self.node_loads(&weights);
         let most = loads.values().copied().max()?;
+
         let mut free: Vec<NodeId> =
             self.nodes.keys().copied().filter(|&node| self.may_receive_replica(node)).collect();
         free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
         free.sort_by_key(|node| loads[node]);
+
         free.into_iter().find_map(|node| {
             let healthy =
                 self.groups.iter().filter(|(_, of)| self.may_move_replica(of) && !of.voters.contains(&node));
@@ -326,6 +328,7 @@ impl Placement {
                 |group: &GroupId, from: &NodeId| evenness(loads[from], loads[&node], weights[group]);
             let (group, _, from) = better
                 .max_by_key(|(group, _, from)| (loads[from], evenness(group, from), Reverse(*group)))?;
+
             let reason = format!(
                 "replica load is {} on node {from} and {} on node {node}",
                 format_load(loads[&from]),
@@ -354,6 +357,7 @@ impl Placement {
         if self.groups.len() == 1 {
             return self.first(Self::lead_from_sentinel_master).into_iter().collect();
         }
+
         let mut leaders: BTreeMap<GroupId, NodeId> =
             self.groups.iter().filter_map(|(&id, group)| Some((id, group.leader?))).collect();
         let weights = self.weights(|load| load.operations, BUSY_OPERATIONS);
@@ -361,6 +365,7 @@ impl Placement {
         for (group, leader) in &leaders {
             *led.entry(*leader).or_default() += weights[group];
         }
+
         let mut moves = Vec::new();
         while moves.len() < LEADERS_MOVED_MAX {
             let leads = |node: NodeId| led.get(&node).copied().unwrap_or(0);
@@ -372,6 +377,7 @@ impl Placement {
                     to,
                 })
             });
+
             let better = candidates.clone().filter(|&LeaderTransfer { group, from, to }| {
                 is_more_even(leads(from), leads(to), weights[&group])
             });
@@ -382,6 +388,7 @@ impl Placement {
             let direct = best.map(|transfer| (transfer, transfer.from));
             let next = direct.or_else(|| enabling_transfer(&candidates.collect::<Vec<_>>(), leads, &weights));
             let Some((LeaderTransfer { group, from, to }, busy)) = next else { break };
+
             let reason = format!(
                 "leader load is {} on node {busy} and {} on node {to}",
                 format_load(leads(busy)),

@@ -36,6 +36,7 @@ impl OfflineNode {
         self.check_plan(plan).await?;
         let node = self.identity.node;
         let mut file = IdentityFile::open(&self.data_dir, node)?;
+
         if self.cluster_id() != plan.cluster_id {
             // The id changes first, so that no lost node can ever reach a replica with the new members.
             let cluster = ClusterMembership {
@@ -48,13 +49,15 @@ impl OfflineNode {
         if file.identity.recovery.as_ref().is_none_or(|recovery| recovery.is_applied) {
             return Ok(());
         }
+
         for (&group, change) in &plan.recovered_groups {
             if change.deleted.contains_key(&node) {
-                // It would wait for a snapshot with entries that the group no longer has.
+                // Otherwise this replica would wait for a snapshot with entries that the group no longer has.
                 recovery::clear(&self.log, &self.snapshots, group).await?;
             }
             if change.source == node {
-                // A node that is no member of the meta group concludes that it was removed.
+                // The other survivors stay in the meta group as learners, because a node that is not a member
+                // of it concludes that it was removed.
                 let learners = if group == META_GROUP {
                     &plan.recovery.survivors - &change.voters
                 } else {
@@ -68,6 +71,7 @@ impl OfflineNode {
                 file.set_diverged(group, None)?;
             }
         }
+
         file.set_recovery(Some(PendingRecovery { is_applied: true, ..plan.recovery.clone() }))
     }
 }

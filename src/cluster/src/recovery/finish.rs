@@ -50,12 +50,14 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
         for &group in recovery.versions.keys() {
             states.insert(group, admin.query_leader(group, &AdminRequest::OpenState { group }).await?);
         }
+
         // An earlier write of the new id may have taken effect meanwhile. Reading the metadata last proves
         // that the states contain no transaction of a new client.
         let (mut metadata, version) = node.metadata_store().read().await?;
         if metadata.cluster_id == cluster_id {
             return Ok(());
         }
+
         let steps = next_steps(&states, recovery, &metadata.table());
         if steps.is_empty() {
             for &group in states.keys() {
@@ -67,10 +69,12 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
             for state in states.values() {
                 metadata.recover_namespaces(&state.namespaces).map_err(Error::internal)?;
             }
+
             metadata.cluster_id = cluster_id;
             record_recovery(&mut metadata, recovery, &states);
             return node.metadata_store().write(&metadata, Condition::Version(version)).await.map(drop);
         }
+
         if states == before {
             return Err(Error::internal(format!("these commands have no effect: {steps:?}")));
         }

@@ -295,6 +295,7 @@ fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
 fn in_doubt(reports: &Reports, states: &OpenStates, recovered: &BTreeSet<GroupId>) -> Vec<TxnInDoubt> {
     let known: BTreeMap<&TxnName, &Vec<GroupId>> =
         states.values().flat_map(|state| state.committed.iter().chain(&state.prepared)).collect();
+
     let mut in_doubt = Vec::new();
     for (&id, participants) in known {
         let has_trace = |group: &GroupId| {
@@ -308,11 +309,13 @@ fn in_doubt(reports: &Reports, states: &OpenStates, recovered: &BTreeSet<GroupId
                 .copied()
                 .filter(|group| recovered.contains(group) || !states.contains_key(group))
         };
+
         let missing_in: Vec<GroupId> = affected().filter(|group| !has_trace(group)).collect();
         let has_record = states.values().any(|state| state.committed.contains_key(&id));
         if affected().next().is_none() || has_record && missing_in.is_empty() {
             continue;
         }
+
         let mut keys = Vec::new();
         for (_, replica) in participants.iter().filter_map(|&group| most_advanced(reports, group)) {
             keys.extend(replica.locked_keys.get(&id).into_iter().flatten().cloned());

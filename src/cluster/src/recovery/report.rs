@@ -78,6 +78,7 @@ impl OfflineNode {
             unreadable: self.unloadable_groups()?.into_iter().collect(),
             ..SurvivorReport::default()
         };
+
         for (group, end) in self.replica_ends(&report.unreadable).await? {
             let map = self.replay(group, |_, _| ()).await.with_context(|| {
                 format!("group {group} does not load; start the node, which repairs it or names the remedy")

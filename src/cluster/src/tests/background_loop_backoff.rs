@@ -70,7 +70,7 @@ fn failing_to_add_a_node_retries_once_per_round() {
     let writer = tries.clone();
     let counting = tracing_subscriber::fmt().with_writer(move || writer.clone()).with_ansi(false).finish();
     // With only one subscriber, tracing asks the thread that first reaches a log statement whether it is
-    // enabled, and caches the answer. A concurrent test, which has no subscriber, could disable the counted
+    // enabled, and caches the result. A concurrent test, which has no subscriber, could disable the counted
     // message.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _counted = tracing::subscriber::set_default(counting);
