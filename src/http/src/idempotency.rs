@@ -98,7 +98,8 @@ fn parse_valid_until(value: &HeaderValue) -> Result<u64> {
     })
 }
 
-/// Completes a response, which may be an error. If it is the stored result of its request, it says so.
+/// Completes a response, which may be an error. A header marks it if it is the stored result of an earlier
+/// request with the same idempotency key.
 pub(crate) fn marked(response: ApiResult, is_stored: bool) -> ApiResult {
     if !is_stored {
         return response;

@@ -53,7 +53,8 @@ pub(crate) struct KeyRead {
     cached: Option<EntityTags>,
 }
 
-/// A parsed write of a key. The caller may write the key, but the command is only known with the body.
+/// A parsed write of a key. The caller's permission for the key has been checked, but the command is not
+/// known until the body has been read.
 #[derive(Debug)]
 pub(crate) struct KeyWrite {
     pub(crate) request: KeyRequest,
@@ -74,7 +75,7 @@ pub(crate) enum ReadOutcome {
 /// The reason why a node does not execute a request for a key.
 pub(crate) enum KeyRejection {
     Error(Error),
-    /// The client has asked to be sent to the leader, which has this URL.
+    /// The client has requested a redirect to the leader, which has this URL.
     Redirect(HeaderValue),
 }
 
@@ -280,6 +281,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
     let mut read =
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
     let fill_request = fill_lease::parse_fill_options(&request.query)?;
+
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.read_through().has_loader(request.target.key.namespace()) {
         let mut results =
@@ -291,6 +293,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
             read.max_staleness = None;
         }
     }
+
     let (mut found, lease) = match fill_request {
         None => match loaded.bypassed() {
             Some(found) => (found, FillLease::Busy),
@@ -302,6 +305,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
             app.node.fill_leases().read_or_fill(read, fill, request.deadline + wait).await?
         }
     };
+
     // All uncached values share one version, so an ETag cannot validate the client's copy.
     let known = cached.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
     loaded.complete(&mut found);

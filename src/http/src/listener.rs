@@ -129,6 +129,7 @@ pub async fn serve_with_grace_period(
     let acceptor = ClientAcceptor { tls, port: Port::Http, plaintext_error: HTTP_PLAINTEXT_ERROR };
     let (stopping, watcher) = watch::channel(false);
     let mut connections = JoinSet::new();
+
     let admit = |stream, connections: &mut JoinSet<()>| {
         let Some((ticket, displaced)) = routes.admission.admit() else {
             if acceptor.tls.is_none() {
@@ -147,6 +148,7 @@ pub async fn serve_with_grace_period(
             }
         });
     };
+
     tokio::pin!(stop);
     loop {
         tokio::select! {
@@ -155,6 +157,8 @@ pub async fn serve_with_grace_period(
             stream = accept(&listener, PROTOCOL) => admit(stream, &mut connections),
         }
     }
+
+    // Serve the connections that were still in the listener's backlog, and then shut all connections down.
     for stream in close(listener) {
         admit(stream, &mut connections);
     }
@@ -208,12 +212,14 @@ async fn serve_connection(
         request.extensions_mut().insert(Remote { ip, ticket: ticket.clone() });
         handle_request(routes.clone(), account.clone(), addr, request)
     });
+
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HTTP_HEAD_TIMEOUT)
         .max_buf_size(HTTP_HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
+
     let result = tokio::select! {
         result = connection.as_mut() => result,
         // On shutdown, hyper closes a connection from which it has not read anything yet. A zero timeout
@@ -226,6 +232,7 @@ async fn serve_connection(
             }
         },
     };
+
     if let Err(error) = result {
         tracing::debug!(%error, "HTTP connection ended");
     }
@@ -243,6 +250,7 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
     let (parts, body) = request.into_parts();
+
     let length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let _admitted = if length >= HTTP_QUEUED_BODY_BYTES_MIN {
         let bytes_max = routes.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
@@ -255,6 +263,7 @@ async fn handle_request(
     } else {
         None
     };
+
     let (body, _charge) = if body.is_end_stream() {
         (Body::empty(), None)
     } else {
@@ -262,11 +271,14 @@ async fn handle_request(
             charge_request(Body::new(Linger::new(Body::new(body), &parts.headers)), &account);
         (body, Some(charge))
     };
+
     if parts.uri.path().strip_prefix("/v1/").is_some_and(|path| path != "openapi.json") {
         routes.starting.hold_request().await;
     }
     let mut response = routes.current().handle(Request::from_parts(parts, body), addr).await;
-    // Closing an idle connection later would race with the client's next request.
+
+    // A draining node closes the connection with this response. Closing it later, while it is idle, would
+    // race with the client's next request.
     if routes.starting.node().is_some_and(|node| node.storage().is_draining()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

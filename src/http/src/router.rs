@@ -112,6 +112,7 @@ impl Endpoint {
         let Self { route, pattern } = self;
         let query = inputs::check(route, parts)?;
         let deadline = query.deadline(app.node.request_timeout())?;
+
         let body = if body.is_end_stream() {
             None
         } else if route.has_body {
@@ -122,10 +123,14 @@ impl Endpoint {
             Box::pin(inputs::check_empty(route, body, deadline)).await?;
             None
         };
+
         parts.extensions.insert(Admitted { pattern, caller, query, deadline, body });
         if !route.resolves_names {
             return Ok((route.handler)(parts, app).await);
         }
+
+        // The handler runs again if it failed because this node resolved a namespace name with outdated
+        // metadata.
         let mut resolution = app.node.namespaces().resolution();
         loop {
             let response = resolution.attempt(pin!((route.handler)(parts, app))).await;

@@ -175,6 +175,7 @@ impl<'a> OperationFields<'a> {
             .op
             .as_deref()
             .ok_or_else(|| bad_request("the field `op` is required, such as \"incr\" or \"append\""))?;
+
         let own: &[&str] = match op {
             "set" => &["value", "value_b64", "content_type", "ttl_ms", "tags", "if_absent"],
             "incr" => &["by", "init", "ttl_ms"],
@@ -188,6 +189,7 @@ impl<'a> OperationFields<'a> {
             }
         };
         self.allow_only(&[&["op"], own, others].concat())?;
+
         match op {
             "set" => self.set(value_bytes_max),
             "incr" => self.incr(),

@@ -105,6 +105,7 @@ async fn delete(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
 
 pub(super) fn import_routes() -> Vec<Route> {
     const IMPORT_ERRORS: &[ErrorKind] = &[BadKey, InvalidValue, QuotaExceeded, DiskFull];
+
     vec![
         Route::post("/v1/import/{ns}", Keys, import)
             .named("importEntries", "Import entries from a backup or from another store")

@@ -383,6 +383,7 @@ async fn execute_reads(
     let (targets, reads): (Vec<_>, Vec<_>) = run.into_iter().unzip();
     let is_preview = reads.iter().any(|read| read.part == ValuePart::Preview);
     let found = app.node.read_many(reads, deadline).await;
+
     let mut budget = YieldBudget::start();
     for (target, found) in targets.into_iter().zip(found) {
         let item = match found {
@@ -402,6 +403,7 @@ async fn execute_reads(
             Ok(found) => read_item(target, ResponseMeta::from_read(&found), found.entry.as_ref()),
             Err(error) => Err(error.without_outcome()),
         };
+
         results.push(item.map(|json| Executed { json, is_stored: None }));
         budget.yield_if_exhausted().await;
     }

@@ -18,6 +18,7 @@ use crate::{AppState, response};
 pub(super) fn routes() -> Vec<Route> {
     const PATH: &str = "/v1/kv/{ns}/{*key}";
     const SAME_KEY: &str = r#"{"ns": "$request.path.ns", "key": "$request.path.key"}"#;
+
     vec![
         Route::get(PATH, Keys, get)
             .named("getEntry", "Read an entry")

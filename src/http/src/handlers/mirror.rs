@@ -120,8 +120,10 @@ async fn states(State(app): State<AppState>, request: NamespaceRead, body: Reque
         let detail = format!("too many keys: the limit is {BATCH_OPERATIONS_MAX} per request");
         return Err(Error::not_applied(ErrorKind::TooLarge, detail).into());
     }
+
     let keys: Option<Vec<_>> = requested.keys.iter().map(decode_key).collect();
     let keys = keys.ok_or_else(|| Error::not_applied(ErrorKind::BadKey, "key_b64 is not base64"))?;
+
     if query.flag("parts")? {
         let [(key, deleted)] = &keys[..] else {
             return Err(invalid_value("parts requires exactly one key").into());
@@ -130,10 +132,12 @@ async fn states(State(app): State<AppState>, request: NamespaceRead, body: Reque
         let body = Body::from_stream(stream::try_unfold(parts, next_frame));
         return Ok(([(header::CONTENT_TYPE, OCTETS.0)], body).into_response());
     }
+
     let mut states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS.0.to_owned()), (KEYS, states.len().to_string())];
     let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
+
     // Omit absent keys unless `gone` is set. A changed key that no longer exists causes a later event, and it
     // may only have been evicted.
     states.retain(|(_, state)| match state {

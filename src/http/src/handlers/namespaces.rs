@@ -43,6 +43,7 @@ struct ChangeRequest {
 pub(super) fn routes() -> Vec<Route> {
     const PATH: &str = "/v1/namespaces/{ns}";
     const CHANGE_ERRORS: &[ErrorKind] = &[InvalidValue, Conflict, OperationRunning];
+
     vec![
         Route::get("/v1/namespaces", Admin, list)
             .named("listNamespaces", "List the namespaces with their settings and usage")

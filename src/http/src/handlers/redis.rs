@@ -73,6 +73,7 @@ async fn execute(
 ) -> ApiResult {
     let text = body.json_text(app.value_body_bytes_max()).await?;
     let commands = if mode == Mode::Single { vec![parse_command(&text)?] } else { parse_commands(&text)? };
+
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
     let is_transaction = mode == Mode::Transaction;
@@ -81,6 +82,7 @@ async fn execute(
     if let Some(refusal) = redis.refusal(&commands) {
         return respond(json!({ "error": refusal }), None).await;
     }
+
     let replies = redis.run_json(commands);
     // By default, each command has the timeout that it has on the Redis port.
     let mut replies = match request.query.wait("timeout")? {
@@ -91,6 +93,7 @@ async fn execute(
             Error::unknown(ErrorKind::Timeout, detail)
         })?,
     };
+
     let mut cause = None;
     for reply in &mut replies {
         cause = reply["error"].as_str().and_then(|text| redis.error_of(text));
@@ -98,6 +101,7 @@ async fn execute(
             reply["type"] = type_of(cause.kind).into();
         }
     }
+
     let is_aborted = is_transaction && replies.len() == 1 && replies[0].get("error").is_some();
     if mode == Mode::Single || is_aborted {
         return respond(replies.pop().unwrap_or_default(), cause).await;

@@ -146,15 +146,19 @@ async fn watch(
     let DataRequest { caller, query, deadline } = request;
     let WatchRequest { namespace, watch, cursor, duration: within } =
         parse(app.node.namespace(&name)?, &query, &headers)?;
+
     match &watch.key {
         Some(key) => caller.check_key("get", KeyAccess::READ, key)?,
         None => caller.check_prefix("get", KeyAccess::READ, namespace, &watch.prefix)?,
     }
-    // The stream would end at once, and the client would reconnect to this node instead of trying another.
+
+    // Refuse the request if this node cannot serve the watch. Otherwise the stream would end at once, and the
+    // client would reconnect to this node instead of trying another.
     check_node(&app.node, watch.key.as_ref())?;
     let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
     let namespace_epoch =
         app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;
+
     let detail = if watch.key.is_some() {
         "timed out starting the watch: the key's group has no reachable leader, or the key is locked or migrating; retry"
     } else {
@@ -164,6 +168,7 @@ async fn watch(
     let mut watcher = app.node.watches().watch(watch, cursor);
     let late = || Error::of_read(ErrorKind::NoLeader, detail);
     timeout_at(deadline, watcher.begin()).await.map_err(|_| late())?;
+
     let ends = within.map(|within| Instant::now() + within);
     let stream = WatchStream {
         node: app.node.clone(),
@@ -250,6 +255,7 @@ impl WatchStream {
                     "the user has changed, or its token is no longer valid; resume to be checked again";
                 return Err(Error::of_read(ErrorKind::Unauthenticated, detail));
             }
+
             let next_check = now + WATCH_ENDS_WITHIN;
             let until = self.ends.map_or(next_check, |ends| ends.min(next_check));
             let received_at = self.received_at;
@@ -257,7 +263,9 @@ impl WatchStream {
             let write =
                 |out: &mut _, event: &_, cursor: &_| write_event(out, event, cursor, namespace, received_at);
             let text = timeout_at(until, self.watcher.next_text(write)).await;
-            // The check follows the events, which may already be those of the database's next namespace.
+
+            // Check for a deleted namespace after reading the events, because they may already belong to a
+            // new namespace with the same database number.
             let deadline = Instant::now() + self.node.request_timeout();
             if self.node.namespaces().is_deleted_since(namespace, self.namespace_epoch, deadline).await? {
                 self.ends = Some(now);
@@ -265,6 +273,7 @@ impl WatchStream {
                 write(&mut reset, &WatchEvent::Reset, &WatchCursor::default()).map_err(Error::internal)?;
                 return Ok(Some(reset.into()));
             }
+
             if let Ok(text) = text {
                 return text.map(Some).map_err(Error::internal);
             }

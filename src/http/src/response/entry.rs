@@ -100,8 +100,8 @@ struct ExportedKey<'a> {
     kind: Option<&'static str>,
     #[serde(flatten)]
     value: Option<ValueView<'a>>,
-    /// The value in Redis `DUMP` format, if the JSON form cannot represent it: a stream, or a hash with field
-    /// deadlines.
+    /// The value in Redis `DUMP` format, if the JSON form cannot represent it: a stream, or a hash with
+    /// expiring fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     dump_b64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -22,6 +22,7 @@ pub(super) fn all() -> [(&'static str, Value); 9] {
     let names = ["put", "delete", "expire", "evict", "invalidate", "progress", "reset", "end"];
     let event =
         json!({ "event": { "enum": names }, "id": { "type": "string" }, "data": { "type": "string" } });
+
     [
         ("RedisCommand", json!({ "type": "array", "minItems": 1, "items": argument })),
         ("RedisCommands", json!({ "type": "array", "items": reference("RedisCommand") })),

@@ -13,6 +13,7 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
     let mut set = closed(&[], fields(&[content(), ttl_field(), keep_ttl, tags()]), &[ONE_VALUE]);
     set["not"] = json!({ "required": ["ttl_ms", "keep_ttl"] });
     set["dependentSchemas"] = typed_value();
+
     let mut all = vec![
         (
             "BatchBody",
@@ -23,6 +24,7 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
         ("InvalidateBody", invalidation()),
         ("MirroredKeys", closed(&["keys"], json!({ "keys": array(mirrored_key()) }), &[])),
     ];
+
     let patches = ["IncrBody", "AppendBody", "TouchBody", "PersistBody"].into_iter();
     for (name, variants) in [
         ("SetBody", vec![("ValueBody", set), ("AbsentBody", absent())]),
