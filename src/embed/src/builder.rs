@@ -132,7 +132,7 @@ impl Builder {
         path.into_os_string().into_string().map_err(|_| invalid(&"its path is not UTF-8"))
     }
 
-    /// Applies the remaining defaults, validates the settings, and fits them to the budget and the volume.
+    /// Applies the remaining defaults, validates the settings, and fits them to the budget and the disk.
     fn complete(&self, mut settings: Settings, mut sources: Vec<RawSetting>) -> Result<Settings, NodeError> {
         let measures_heap = quorate_alloc::allocated_bytes() > 0;
         let planned_bytes =

@@ -1,5 +1,5 @@
 //! Prepares the loaded settings of a node: applies the defaults that depend on its data directory, validates
-//! them, and fits them to its memory and its volume.
+//! them, and fits them to its memory and its disk.
 
 use std::path::{Path, PathBuf};
 
@@ -60,11 +60,11 @@ pub fn warn_set_aside(dir: &Path) {
     warn!(dir = %dir.display(), "joining as a new node; the files of the removed one can be deleted");
 }
 
-/// Lowers the settings that do not fit the memory and the volume in `config.host`. Returns a warning for each
+/// Lowers the settings that do not fit the memory and the disk in `config.host`. Returns a warning for each
 /// one that the user has chosen.
 ///
 /// # Errors
-/// If the memory or the volume is too small for any node.
+/// If the memory or the disk is too small for any node.
 pub fn fit_settings(config: &mut Config, sources: &mut [RawSetting]) -> Result<Vec<String>, ConfigError> {
     config.host.check(quorate_node::stored_node(&config.data_dir).is_ok_and(|stored| stored.is_some()))?;
 
@@ -99,7 +99,7 @@ fn warning(config: &Config, Lowered { name, from, to }: Lowered) -> String {
     format!("lowered --{name} from {} to {}, because {reason}", format_size(from), format_size(to))
 }
 
-/// Logs the sizes that the node has derived from its memory and its volume.
+/// Logs the sizes that the node has derived from its memory and its disk.
 pub fn log_plan(config: &Config) {
     let memory = config.memory_plan();
     info!(
