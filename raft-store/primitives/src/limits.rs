@@ -218,8 +218,8 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 /// The snapshot bytes that are written before the snapshot store flushes on its own. The log's next write may
 /// wait until they are on the disk.
 pub const SNAPSHOT_UNFLUSHED_BYTES_MAX: usize = 2 << 20;
-/// The number of volumes that stay open at startup between being inspected and being read. Each uses about 80
-/// file descriptors.
+/// The number of sled databases that stay open at startup between being inspected and being read. Each uses
+/// about 80 file descriptors.
 pub const SNAPSHOT_VOLUMES_OPEN: usize = 4;
 /// A snapshot reader buffers at most 1/N of the snapshot's bytes, in addition to the decoded data.
 pub const SNAPSHOT_READ_BUFFER_DIVISOR: usize = 8;
@@ -227,12 +227,12 @@ pub const SNAPSHOT_READ_BUFFER_DIVISOR: usize = 8;
 pub const SNAPSHOT_READ_BUFFER_BYTES_MIN: usize = 8 << 20;
 /// The size of sled's cache, in bytes. sled exceeds it when leaves are large, as they are here.
 pub const SNAPSHOT_CACHE_BYTES: usize = 8 << 20;
-/// The most threads that read a volume at once. There are never more of them than cores.
+/// The most threads that read a sled database at once. There are never more of them than cores.
 pub const SNAPSHOT_READERS_MAX: usize = 4;
-/// How many times a process may abandon a volume with unflushed writes after the disk filled up. Each
-/// abandoned volume leaks about 80 file descriptors and its memory. The memory limit is halved each time,
-/// down to an eighth, so all abandoned volumes retain less than three times that limit.
-/// After that, no snapshots are written until a restart.
+/// How many times a process may abandon a sled database with unflushed writes after the disk filled up. Each
+/// abandoned sled database leaks about 80 file descriptors and its memory. The memory limit is halved each
+/// time, down to an eighth, so all abandoned sled databases retain less than three times that limit. After
+/// that, no snapshots are written until a restart.
 pub const SNAPSHOT_ABANDONED_MAX: u32 = 8;
 /// The assumed ratio of a map's memory use to the size of its first snapshot, for estimating the disk space
 /// needed.
@@ -271,5 +271,6 @@ pub const SMALL_COLLECTION_BYTES_MAX: usize = 64 << 10;
 /// The reply budget that the commands of a dry run at another node share, in bytes.
 pub const DRY_RUN_REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// The latest possible deadline, in group time (ms): some 8,900 years. The expiry index has 48 bits for it.
+/// The latest possible expiry time, in group time (ms): some 8,900 years. The expiry index has 48 bits for
+/// it.
 pub const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
