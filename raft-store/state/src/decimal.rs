@@ -47,6 +47,7 @@ impl Decimal {
         if [&b"inf"[..], b"infinity"].iter().any(|infinite| text.eq_ignore_ascii_case(infinite)) {
             return Err(Rejection::Overflow);
         }
+
         let (mantissa, exponent) = split(text, |byte| byte.eq_ignore_ascii_case(&b'e'));
         let (integer, decimals) = split(mantissa, |byte| *byte == b'.');
         let decimals = decimals.unwrap_or_default();
@@ -55,11 +56,13 @@ impl Decimal {
         if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
             return Err(Rejection::NotAFloat);
         }
+
         let digits: Vec<u8> =
             digits.iter().map(|digit| digit - b'0').skip_while(|digit| *digit == 0).collect();
         if digits.is_empty() {
             return Ok(Self { negative: false, digits, exponent: 0 });
         }
+
         let exponent = exponent - decimals.len() as i64;
         let integer_digits = digits.len() as i64 + exponent;
         let range = -LEADING_ZEROS_MAX..=FLOAT_INTEGER_DIGITS_MAX as i64;

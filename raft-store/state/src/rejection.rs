@@ -34,7 +34,8 @@ pub enum Rejection {
     /// The group does not own the slot: the router's table is outdated.
     #[error("the group does not own this slot")]
     NotOwner,
-    /// The `NX`, `XX`, `GT` or `LT` condition on the deadline failed, or the destination key already exists.
+    /// The `NX`, `XX`, `GT` or `LT` condition on the expiry time failed, or the destination key already
+    /// exists.
     #[error("the command's condition on the key is not met")]
     ConditionNotMet,
     /// The value, or the number to add to it, is not a decimal number.

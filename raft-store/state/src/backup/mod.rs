@@ -134,10 +134,12 @@ impl BackupReader {
             }
             self.skip(len);
         }
+
         let damaged = BackupError::Damaged(self.offset);
         if self.has_ended && !self.buffer.is_empty() {
             return Err(damaged);
         }
+
         if self.buffer.len() < HEADER_BYTES {
             return Ok(None);
         }
@@ -147,6 +149,7 @@ impl BackupReader {
         if number != self.number || kind > 3 || len as usize > BACKUP_PAGE_BYTES_MAX {
             return Err(damaged);
         }
+
         if self.buffer.len() < HEADER_BYTES + len as usize {
             return Ok(None);
         }
@@ -154,10 +157,12 @@ impl BackupReader {
         if sum != checksum(&self.buffer[..HEADER_BYTES - size_of::<u32>()], body) {
             return Err(damaged);
         }
+
         let body = Bytes::copy_from_slice(body);
         self.skip(HEADER_BYTES + len as usize);
         self.number += 1;
         self.has_ended = kind >= 2;
+
         Ok(Some(match kind {
             0 => BackupFrame::Head(body),
             1 => BackupFrame::Page(body),

@@ -103,6 +103,7 @@ impl PageWriter {
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let mut before = from;
         self.next = None;
+
         for (position, entry) in map.view().client_entries(from, last) {
             let is_full = records.len() + size_of::<u64>() * unchanged.len() >= BACKUP_PAGE_BYTES;
             // The next page could not start between two keys with the same position.
@@ -110,16 +111,19 @@ impl PageWriter {
                 self.next = Some(position);
                 break;
             }
+
             if position.slot() != before.slot() {
                 put_unchanged(records, before.slot(), &mut unchanged);
             }
             before = position;
             keys += 1;
+
             let version = entry.record.stamp.version;
             if version <= known(position.slot()) {
                 unchanged.push(version);
                 continue;
             }
+
             let mut copied = CopiedKey::of(&entry, &mut scratch).shifted(ahead_ms);
             if is_full || copied.entry.as_ref().is_some_and(|entry| entry.stored_bytes() > self.chunk_bytes) {
                 let chunks = ValueWriter::new(take_value(&mut copied), self.chunk_bytes);
@@ -129,6 +133,7 @@ impl PageWriter {
                 put_copied(records, &copied);
             }
         }
+
         put_unchanged(records, before.slot(), &mut unchanged);
         keys
     }

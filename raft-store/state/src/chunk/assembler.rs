@@ -74,11 +74,13 @@ impl ValueAssembler {
             Some((&kind, payload)) if kind == ENDS_SEGMENT || kind == ENDS_VALUE => (kind, payload),
             _ => return Err(DecodeError::Invalid("chunk")),
         };
+
         let mut segment = Vec::with_capacity(self.piece_bytes() + payload.len());
         for piece in self.pieces.drain(..) {
             segment.extend_from_slice(&piece);
         }
         segment.extend_from_slice(payload);
+
         let mut input = Decoder::new(segment.into());
         if !self.has_head {
             self.read_head(&mut input)?;
@@ -86,6 +88,7 @@ impl ValueAssembler {
         while input.remaining() > 0 {
             self.splice(&mut input)?;
         }
+
         if kind == ENDS_VALUE {
             self.check_complete()?;
             self.is_complete = true;
@@ -149,10 +152,12 @@ impl ValueAssembler {
         let Some(Value { content: Content::Collection(collection), .. }) = &mut self.value else {
             return Err(DecodeError::Trailing(input.remaining()));
         };
+
         let index = usize::from(input.u8()?);
         let following = input.varint()?;
         let removed = input.varint()?;
         let items: Vec<Bytes> = (0..input.u32()?).map(|_| input.bytes()).collect::<Result<_, _>>()?;
+
         let is_allowed = self.is_trusted || following == 0 && removed == 0 && index >= self.list;
         let list = collection.parts_mut().into_iter().nth(index);
         let Some(list) =
@@ -160,10 +165,12 @@ impl ValueAssembler {
         else {
             return Err(DecodeError::Invalid("chunk: the position of its elements"));
         };
+
         let end = list.len() - following as usize;
         let start = end - removed as usize;
         list.splice(start..end, &items.iter().map(|item| &item[..]).collect::<Vec<_>>());
         self.list = index;
+
         if !self.is_trusted {
             collection.check_items(index, start)?;
         }
@@ -172,6 +179,7 @@ impl ValueAssembler {
             discarded.count += count;
             discarded.bytes += bytes;
         }
+
         Ok(())
     }
 

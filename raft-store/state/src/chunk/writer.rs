@@ -79,6 +79,7 @@ impl ValueWriter {
             put_varint(out, change.removed as u64);
             let count_at = out.len();
             put_u32(out, 0);
+
             let mut count = 0;
             for item in lists[*index].iter_from(change.added.start).take(change.added.len()) {
                 let is_first = start == 0 && count == 0;
@@ -88,10 +89,13 @@ impl ValueWriter {
                 put_bytes(out, item);
                 count += 1;
             }
+
+            // If this splice does not fit, remove it again and leave it for the next chunk.
             if start > 0 && (out.len() > self.payload_bytes || count == 0 && !change.added.is_empty()) {
                 out.truncate(start);
                 return;
             }
+
             out[count_at..count_at + size_of::<u32>()].copy_from_slice(&(count as u32).to_le_bytes());
             change.removed = 0;
             change.added.start += count;

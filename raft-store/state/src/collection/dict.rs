@@ -192,11 +192,13 @@ impl Dict {
         sorted.sort_unstable();
         let groups = || sorted.chunk_by(|one, next| one.0 == next.0);
         let targets: Vec<SortKey<'a>> = groups().map(|group| group[0].0).collect();
+
         let mut removed = Vec::new();
         let mut added = Vec::new();
         for (group, found) in groups().zip(self.find_all(&targets)) {
             let (Ok((at, _)) | Err(at)) = found;
             let old = found.ok().map(|(_, item)| decode_item(item).1);
+
             // The outer `None` means that the name keeps its old value.
             let mut latest: Option<Option<V>> = None;
             for (_, position) in group {
@@ -207,6 +209,7 @@ impl Dict {
                     Update::Remove => latest = Some(None),
                 }
             }
+
             let Some(value) = latest else { continue };
             let ((_, name), _) = group[0];
             let value: Option<&[u8]> = value.as_ref().map(V::as_ref);
@@ -214,6 +217,7 @@ impl Dict {
             added.extend(value.map(|value| (at, encode_item(name, value))));
             on_change(name, old, value);
         }
+
         self.items.edit(&removed, &added);
     }
 

@@ -31,7 +31,7 @@ pub struct CollectionCommand {
     work: Work,
     /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
-    /// Whether the command sets or returns field deadlines; see [`CollectionCall::at`].
+    /// Whether the command sets or returns field expiry times; see [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
     /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also
     /// reports for a missing key.
@@ -154,7 +154,7 @@ impl CollectionCommand {
         Self { implicit_argument: Some(ImplicitArgument::WallClock), ..self }
     }
 
-    /// Marks a command on field deadlines. Its planner has validated the arguments.
+    /// Marks a command on field expiry times. Its planner has validated the arguments.
     pub(super) const fn with_group_time(self) -> Self {
         Self { uses_group_time: true, accepts: |_| true, ..self }
     }

@@ -266,6 +266,7 @@ impl GeoQuery {
     fn parse(set: &SortedSet, name: &[u8], arguments: &[Bytes]) -> Result<Self, Rejection> {
         let is_geosearch = name.starts_with(b"geosearch");
         let mut query = Self { is_stored: name == b"geosearchstore", ..Self::default() };
+
         let mut rest = match arguments {
             _ if is_geosearch => arguments,
             [member, radius, unit, rest @ ..] if name.starts_with(b"georadiusbymember") => {
@@ -281,6 +282,7 @@ impl GeoQuery {
             }
             _ => return Err(syntax_error()),
         };
+
         while let [option, after @ ..] = rest {
             rest = match after {
                 _ if name == b"geosearchstore" && is_keyword(option, "storedist") => {
@@ -300,6 +302,7 @@ impl GeoQuery {
                 _ => query.parse_option(option, after)?,
             };
         }
+
         query.check(is_geosearch).map(|()| query)
     }
 
@@ -330,6 +333,7 @@ impl GeoQuery {
         let is_from_position = self.center.is_some() && !self.is_from_member;
         let is_circle = matches!(self.shape, Some((AreaShape::Circle { .. }, _)));
         let is_box = self.shape.is_some() && !is_circle;
+
         match after {
             [member, after @ ..] if is_keyword(option, "frommember") && !is_from_position => {
                 self.center = position_of(set, member)?;

@@ -1,4 +1,4 @@
-//! The hash commands that set, read or remove field deadlines, and `HGETDEL`.
+//! The hash commands that set, read or remove field expiry times, and `HGETDEL`.
 //!
 //! Their planners parse Redis's options, so the arguments here have fixed positions. An *expiry* is a TTL in
 //! ms, `@` and a Unix time in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a
@@ -42,7 +42,7 @@ const CONDITION_NOT_MET: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-/// What a command does to the deadline of a field.
+/// What a command does to the expiry time of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FieldExpiry {
     Keep,
@@ -119,6 +119,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
         FieldExpiry::Delete => (now_ms, DELETED),
         FieldExpiry::Keep | FieldExpiry::Persist => return Err(syntax_error()),
     };
+
     let mut replies = Vec::with_capacity(fields.len());
     for field in fields {
         let current = hash.deadline(field);
@@ -138,6 +139,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
             CONDITION_NOT_MET
         }));
     }
+
     Ok(CollectionReply::List(replies))
 }
 
@@ -190,12 +192,12 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
     Ok(CollectionReply::flag(is_allowed))
 }
 
-/// `halign expiry`: moves all deadlines by the same amount, so that the earliest is at this expiry. A hash is
-/// written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
+/// `halign expiry`: moves all expiry times by the same amount, so that the earliest is at this expiry. A hash
+/// is written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
 fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let ExpiryArguments { expiry, now_ms, wall_ms, .. } = expiry_and_time(arguments)?;
 
-    // The TTL is negative if a Unix time has passed, so that the later deadlines keep their Unix times.
+    // The TTL is negative if a Unix time has passed, so that the later expiry times keep their Unix times.
     let ttl_ms = match (expiry, &arguments[0][..]) {
         (_, [b'@', at_ms @ ..]) => integer(at_ms)?.saturating_sub_unsigned(wall_ms),
         (FieldExpiry::AfterMs(ttl_ms), _) => ttl_ms.cast_signed(),

@@ -1,7 +1,7 @@
-//! The hash data structure: fields with values, and the deadlines of those that expire.
+//! The hash data structure: fields with values, and the expiry times of those that expire.
 //!
-//! Field deadlines are on the same clock as the deadline of the entry that contains the hash: group time in a
-//! map, and Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
+//! Field expiry times are on the same clock as the expiry time of the entry that contains the hash: group
+//! time in a map, and Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
 
 use std::ops::Deref;
 
@@ -15,14 +15,14 @@ use super::{Collection, Dict, PagedList, SortedSet};
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hash {
     pub(super) fields: Dict,
-    /// `None` if no field has a deadline.
+    /// `None` if no field has an expiry time.
     pub(super) deadlines: Option<Box<Deadlines>>,
 }
 
-/// The fields that have a deadline.
+/// The fields that have an expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Deadlines {
-    /// A field's deadline is its score plus this, so a conversion to another clock takes constant time.
+    /// A field's expiry time is its score plus this, so a conversion to another clock takes constant time.
     origin_ms: i64,
     pub(super) scored: SortedSet,
 }
@@ -53,7 +53,7 @@ impl From<Dict> for Hash {
 }
 
 impl Hash {
-    /// Sets a field and removes its deadline. Returns whether the field is new.
+    /// Sets a field and removes its expiry time. Returns whether the field is new.
     pub fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.persist(field);
         self.fields.insert(field, value)
@@ -80,19 +80,19 @@ impl Hash {
         self.fields.remove_all(fields)
     }
 
-    /// Returns the deadline of a field in ms, if it has one.
+    /// Returns the expiry time of a field in ms, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
         let deadlines = self.deadlines.as_ref()?;
         deadlines.scored.score(field).map(|score| deadlines.deadline_of(score))
     }
 
-    /// Returns the earliest deadline of any field.
+    /// Returns the earliest expiry time of any field.
     pub fn next_deadline(&self) -> Option<u64> {
         let deadlines = self.deadlines.as_ref()?;
         deadlines.scored.iter().next().map(|(score, _)| deadlines.deadline_of(score))
     }
 
-    /// Sets the deadline of a field. Returns `false`, and does nothing, if the field does not exist.
+    /// Sets the expiry time of a field. Returns `false`, and does nothing, if the field does not exist.
     pub fn set_deadline(&mut self, field: &[u8], deadline_ms: u64) -> bool {
         if !self.fields.contains(field) {
             return false;
@@ -103,7 +103,7 @@ impl Hash {
         true
     }
 
-    /// Removes the deadline of a field. Returns whether it had one.
+    /// Removes the expiry time of a field. Returns whether it had one.
     pub fn persist(&mut self, field: &[u8]) -> bool {
         let Some(deadlines) = &mut self.deadlines else { return false };
         let had_deadline = deadlines.scored.score(field).is_some() && deadlines.scored.remove(field);
@@ -111,21 +111,21 @@ impl Hash {
         had_deadline
     }
 
-    /// Moves all deadlines by `by_ms`, in constant time.
+    /// Moves all expiry times by `by_ms`, in constant time.
     pub(super) fn shift_deadlines(&mut self, by_ms: i64) {
         if let Some(deadlines) = &mut self.deadlines {
             deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
         }
     }
 
-    /// Returns the number of fields whose deadline is at or before `now_ms`.
+    /// Returns the number of fields whose expiry time is at or before `now_ms`.
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
         let Some(deadlines) = &self.deadlines else { return 0 };
         deadlines.scored.count_before(|(score, _)| deadlines.deadline_of(score) <= now_ms)
     }
 
-    /// Removes up to `max` fields whose deadline is at or before `now_ms`, the earliest first. Returns their
-    /// number.
+    /// Removes up to `max` fields whose expiry time is at or before `now_ms`, the earliest first. Returns
+    /// their number.
     pub fn remove_expired(&mut self, now_ms: u64, max: usize) -> usize {
         let count = self.count_expired(now_ms).min(max);
         let Some(deadlines) = self.deadlines.as_mut().filter(|_| count > 0) else { return 0 };
@@ -136,7 +136,7 @@ impl Hash {
         count
     }
 
-    /// Decodes a hash with deadlines, after its type tag.
+    /// Decodes a hash with expiry times, after its type tag.
     pub(super) fn decode_with_deadlines(input: &mut Decoder, is_hashed: bool) -> Result<Self, DecodeError> {
         let origin_ms = input.u64()?.cast_signed();
         let has_scores = input.bool()?;
@@ -164,12 +164,12 @@ impl Hash {
 }
 
 impl Collection {
-    /// Returns the earliest field deadline, if this is a hash that has any.
+    /// Returns the earliest field expiry time, if this is a hash that has any.
     pub fn field_deadline(&self) -> Option<u64> {
         if let Self::Hash(hash) = self { hash.next_deadline() } else { None }
     }
 
-    /// Converts the field deadlines of a hash to a clock that is ahead by `by_ms`, in constant time.
+    /// Converts the field expiry times of a hash to a clock that is ahead by `by_ms`, in constant time.
     pub fn shift_field_deadlines(&mut self, by_ms: i64) {
         if let Self::Hash(hash) = self {
             hash.shift_deadlines(by_ms);

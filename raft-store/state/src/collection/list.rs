@@ -205,6 +205,7 @@ fn select_range(collection: &Collection, arguments: &[Bytes]) -> Option<Selectio
 fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (element, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, rest) = options.as_chunks::<2>();
+
     let mut rank = 1;
     let mut count = None;
     let mut len_max = usize::MAX;
@@ -226,6 +227,7 @@ fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
     if !rest.is_empty() {
         return Err(syntax_error());
     }
+
     let len_max = if len_max == 0 { usize::MAX } else { len_max };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let limit = count.map_or(1, |count| if count == 0 { usize::MAX } else { count });
@@ -233,6 +235,7 @@ fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
     for _ in &found {
         budget.charge(0)?;
     }
+
     let mut found = found.into_iter().map(CollectionReply::count);
     Ok(match count {
         Some(_) => CollectionReply::List(found.collect()),

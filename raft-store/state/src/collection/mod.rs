@@ -92,7 +92,7 @@ const SORTED_SET: u8 = 3;
 const STREAM: u8 = 4;
 /// Set in the type tag if a dictionary is ordered by hash, or if a sorted set has a score dictionary.
 const IS_HASHED: u8 = 0x80;
-/// The type tag of a hash in which some fields have a deadline.
+/// The type tag of a hash in which some fields have an expiry time.
 const HASH_WITH_DEADLINES: u8 = 5;
 
 impl CollectionKind {
@@ -303,7 +303,7 @@ impl Collection {
     }
 
     /// Returns the header that is serialised before the lists. It is empty except for streams and field
-    /// deadlines.
+    /// expiry times.
     fn header(&self) -> Vec<u8> {
         let mut header = Vec::new();
         match self {

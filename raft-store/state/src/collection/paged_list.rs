@@ -232,6 +232,7 @@ impl PagedList {
         }
         let run = &mut runs[position.run];
         let pages = Arc::make_mut(&mut run.pages);
+
         // Items that are inserted next to a huge one get pages of their own, so that it is not copied.
         let is_beside_huge =
             removed == 0 && pages.get(position.page).is_some_and(|page| page.bytes.len() > PAGE_BYTES_MAX);
@@ -242,11 +243,13 @@ impl PagedList {
         } else {
             position
         };
+
         let (old, count) =
             pages.get(position.page).map_or((&[][..], 0), |page| (&page.bytes, page.count as usize));
         let removed = removed.min(count - position.item);
         let start = if position.item == count { old.len() } else { item_offset(old, position.item) };
         let after = &old[start + item_offset(&old[start..], removed)..];
+
         let mut bytes = Vec::with_capacity(PAGE_BYTES_MAX);
         bytes.extend_from_slice(&old[..start]);
         for item in added {
@@ -256,10 +259,12 @@ impl PagedList {
         // intact.
         let split_points = is_at_an_end.then_some(start..bytes.len());
         bytes.extend_from_slice(after);
+
         self.bytes = self.bytes + bytes.len() - old.len();
         let new_pages =
             replace_page(pages, position.page, &bytes, count + added.len() - removed, split_points);
         merge_small_pages(pages, position.page..position.page + new_pages);
+
         run.count = run.count + added.len() - removed;
         self.count = self.count + added.len() - removed;
         rebalance_run(runs, position.run);

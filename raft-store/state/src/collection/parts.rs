@@ -66,7 +66,7 @@ impl Collection {
             | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
             | Self::List(items) => items,
             Self::Stream(stream) => &mut stream.entries,
-            // Each element of a small collection is compared with all others, and each deadline with the
+            // Each element of a small collection is compared with all others, and each expiry time with the
             // fields.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
         };

@@ -33,7 +33,8 @@ pub enum CollectionReply {
     Map(Vec<(Self, Self)>),
     /// An ordered list of pairs, such as members with their scores.
     Pairs(Vec<(Self, Self)>),
-    /// The deadlines of hash fields in ms of group time, or Redis's negative code for a field that has none.
+    /// The expiry times of hash fields in ms of group time, or Redis's negative code for a field that has
+    /// none.
     Deadlines(Vec<i64>),
     /// An error: the command was rejected.
     Rejected(Rejection),
@@ -85,7 +86,7 @@ impl CollectionReply {
         input.finish().map(|()| reply)
     }
 
-    /// Converts the deadlines in an encoded reply to a clock that is ahead by `by_ms`.
+    /// Converts the expiry times in an encoded reply to a clock that is ahead by `by_ms`.
     pub(crate) fn shift_encoded(encoded: &mut Bytes, by_ms: i64) {
         if encoded.first() == Some(&DEADLINES)
             && let Ok(Self::Deadlines(mut deadlines)) = Self::decode(encoded.clone())

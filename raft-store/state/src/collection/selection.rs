@@ -75,12 +75,14 @@ impl Selection {
             (Collection::Hash(hash), Projection::Values) => CollectionReply::List(
                 self.ordered(hash.iter_from(start).map(|(_, value)| copy(value)), count),
             ),
+
             (Collection::Set(set), _) => CollectionReply::Set(
                 self.ordered(set.iter_from(start).map(|(member, _)| copy(member)), count),
             ),
             (Collection::List(list), _) => {
                 CollectionReply::List(self.ordered(list.iter_from(start).map(copy), count))
             }
+
             (Collection::SortedSet(set), Projection::Pairs) => {
                 let pairs = set
                     .iter_from(start)
@@ -90,6 +92,7 @@ impl Selection {
             (Collection::SortedSet(set), _) => CollectionReply::List(
                 self.ordered(set.iter_from(start).map(|(_, member)| copy(member)), count),
             ),
+
             (Collection::Stream(stream), _) => {
                 match entry_replies(stream.iter_from(start).take(count), &mut ReplyBudget::new(usize::MAX)) {
                     Ok(entries) => CollectionReply::List(self.ordered(entries.into_iter(), count)),

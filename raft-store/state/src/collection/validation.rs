@@ -30,6 +30,7 @@ impl Collection {
             Self::Hash(fields) => {
                 require(fields.is_valid_from(start), "hash: a field is malformed, duplicate or out of order")
             }
+
             Self::Set(members) => {
                 let has_no_value = |item: &[u8]| split_item(item).is_some_and(|(_, value)| value.is_empty());
                 require(
@@ -38,6 +39,7 @@ impl Collection {
                 )
             }
             Self::List(_) => Ok(()),
+
             Self::SortedSet(set) => {
                 let is_valid = match &set.scores {
                     Some(scores) if list == 0 => scores.is_valid_from(start),
@@ -45,6 +47,7 @@ impl Collection {
                 };
                 require(is_valid, "sorted set: a member or score is malformed, duplicate or out of order")
             }
+
             Self::Stream(stream) => match Table::ALL.get(list) {
                 Some(table) => stream.groups.check_rows(*table, start).map_err(DecodeError::Invalid),
                 None => stream.check_entries(start),

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::map::{FoundRecord, KeyLocation, RecordValue, TtlMap};
 
-/// Append bytes to a value. The deadline and content type are preserved, except that text which is no longer
-/// UTF-8 becomes octets. A new key gets the deadline of [`super::Expiry::Default`].
+/// Append bytes to a value. The expiry time and content type are preserved, except that text which is no
+/// longer UTF-8 becomes octets. A new key gets the expiry time of [`super::Expiry::Default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
     /// The key whose value is appended to.

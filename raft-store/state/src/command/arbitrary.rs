@@ -158,6 +158,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
     let watched = prop::collection::vec((key(), condition()), 0..2);
     let commands = prop::collection::vec(keyed(), 0..5);
     let compared = prop::collection::vec((key(), condition()), 0..2);
+
     prop_oneof![
         20 => keyed(),
         3 => (watched, commands).prop_map(|(watched, commands)| Command::Txn(Txn::new(watched, commands))),
@@ -300,7 +301,7 @@ fn on_collection() -> impl Strategy<Value = Command> {
     )
 }
 
-/// Returns a command on the deadlines of a few hash fields.
+/// Returns a command on the expiry times of a few hash fields.
 pub(crate) fn on_fields() -> impl Strategy<Value = Command> {
     let lines = prop::sample::select(vec![
         "hsetex TTL always a 1 b 2",

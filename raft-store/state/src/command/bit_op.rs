@@ -53,10 +53,12 @@ impl ReplicatedCommand for BitOp {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
-        // An outdated route takes precedence over a wrong type.
+        // Check the ownership of all keys first, so that a request that was sent to the wrong group gets that
+        // rejection instead of one for a wrong type.
         for key in std::iter::once(&self.to).chain(&self.from) {
             map.admit(KeyLocation::of(key), Condition::None)?;
         }
+
         let mut lens = Vec::with_capacity(self.from.len());
         for key in &self.from {
             let found = map.admit_string(KeyLocation::of(key), Condition::None)?;
@@ -64,12 +66,14 @@ impl ReplicatedCommand for BitOp {
             map.budget.charge_work(len + REPLY_ELEMENT_OVERHEAD_BYTES)?;
             lens.push(len);
         }
+
         let key = self.to.clone();
         let condition = Condition::None;
         let len = lens.iter().copied().max().unwrap_or(0);
         if len == 0 {
             return Delete { key, condition }.apply(map);
         }
+
         check_len(len as u64, self.len_max)?;
         map.budget.charge_growth(len)?;
         let mut result = vec![0; len];
@@ -77,6 +81,7 @@ impl ReplicatedCommand for BitOp {
             // Beyond the shortest source, its padding clears every bit.
             result[..lens.iter().copied().min().unwrap_or(0)].fill(0xff);
         }
+
         for source in &self.from {
             let found = map.admit_string(KeyLocation::of(source), Condition::None)?;
             let value = uncompressed_value(found.as_ref())?;
@@ -104,6 +109,7 @@ impl ReplicatedCommand for BitOp {
                 *byte = !*byte;
             }
         }
+
         Set { key, value: result.into(), content: Content::Octets, expiry: Expiry::Default, condition }
             .apply(map)
     }

@@ -11,7 +11,7 @@ use crate::collection::CollectionCall;
 use crate::map::{KeyLocation, RecordValue, TtlMap};
 
 /// Execute a command on a key's collection ([`Reply::Collection`]). A missing key counts as an empty
-/// collection. The deadline is preserved. The version changes only if the collection does.
+/// collection. The expiry time is preserved. The version changes only if the collection does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OnCollection {
     /// The key that stores the collection.
@@ -44,6 +44,7 @@ impl ReplicatedCommand for OnCollection {
             Some(found) => found.collection().ok_or(Rejection::WrongType)?.into_owned(),
             None => self.call.command.kind().empty(),
         };
+
         let is_large = found.is_some_and(|found| found.record.is_large());
         let call = self.call.at(map.time_ms(), map.wall_ms());
         let mut budget = map.budget.clone();
@@ -58,6 +59,7 @@ impl ReplicatedCommand for OnCollection {
             None => call.apply(&mut after, &mut budget),
         };
         map.budget = budget;
+
         let (reply, is_changed) = outcome?;
         if after.is_empty() {
             if stamp.is_some() {
@@ -66,6 +68,7 @@ impl ReplicatedCommand for OnCollection {
         } else if is_changed {
             map.write_value(at, stamp, &Content::Collection(after), RecordValue::NONE)?;
         }
+
         Ok(Reply::Collection(reply.encode()))
     }
 }

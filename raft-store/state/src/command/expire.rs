@@ -1,8 +1,8 @@
 //! The commands that change TTLs: `expire` and `expire-at` (like Redis's `PEXPIRE` and `PEXPIREAT`), `touch`
 //! and `persist`.
 //!
-//! Changing a key's deadline preserves its value, creation time and modification time. The version always
-//! increases, so that one ETag never refers to two different deadlines.
+//! Changing a key's expiry time preserves its value, creation time and modification time. The version always
+//! increases, so that one ETag never refers to two different expiry times.
 
 use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Access, Condition, Expiry, Rejection, ReplicatedCommand, Reply};
 use crate::map::{KeyLocation, TtlMap};
 
-/// Give an existing key a new deadline. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
+/// Give an existing key a new expiry time. The reply is [`Reply::Written`], or [`Reply::Deleted`] if the key
 /// expires at once. The command may be rejected with [`Rejection::Missing`] or
 /// [`Rejection::ConditionNotMet`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct Expire {
     pub key: Key,
     /// The time to live from now on, in milliseconds of group time; 0 deletes the key.
     pub ttl_ms: u64,
-    /// The condition on the current deadline.
+    /// The condition on the current expiry time.
     pub only: ExpireCondition,
 }
 
@@ -53,7 +53,7 @@ pub struct ExpireAt {
     pub key: Key,
     /// The Unix time at which the key expires, in ms. A time that has passed deletes the key.
     pub at_ms: u64,
-    /// The condition on the current deadline.
+    /// The condition on the current expiry time.
     pub only: ExpireCondition,
 }
 
@@ -71,22 +71,22 @@ impl ReplicatedCommand for ExpireAt {
     }
 }
 
-/// The condition under which a new deadline replaces the current one. A key without a deadline counts as
-/// expiring later than any other.
+/// The condition under which a new expiry time replaces the current one. A key without an expiry time counts
+/// as expiring later than any other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum ExpireCondition {
-    /// The deadline is always replaced.
+    /// The expiry time is always replaced.
     #[default]
     Always,
-    /// The key has no deadline (`NX`).
+    /// The key has no expiry time (`NX`).
     WithoutDeadline,
-    /// The key has a deadline (`XX`).
+    /// The key has an expiry time (`XX`).
     WithDeadline,
-    /// The new deadline is later (`GT`).
+    /// The new expiry time is later (`GT`).
     Later,
-    /// The new deadline is sooner (`LT`).
+    /// The new expiry time is sooner (`LT`).
     Sooner,
-    /// The key has a deadline, and the new one is sooner (`XX` with `LT`).
+    /// The key has an expiry time, and the new one is sooner (`XX` with `LT`).
     SoonerThanExisting,
 }
 
@@ -104,7 +104,7 @@ impl ExpireCondition {
     }
 }
 
-/// Remove the deadline of an existing key.
+/// Remove the expiry time of an existing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Persist {
     /// The key.

@@ -1,22 +1,22 @@
-//! The expiry option of a write. Deadlines derive from group time, never from a local clock.
+//! The expiry option of a write. Expiry times derive from group time, never from a local clock.
 
 use quorate_primitives::limits::DEADLINE_MS_MAX;
 use serde::{Deserialize, Serialize};
 
-/// The deadline of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
+/// The expiry time of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Expiry {
     /// The key expires after the namespace's default TTL, if there is one.
     #[default]
     Default,
-    /// No deadline: the key never expires.
+    /// No expiry time: the key never expires.
     Never,
     /// The key expires this many milliseconds of group time after the command is applied.
     AfterMs(u64),
     /// Like `AfterMs`, but shortened by the namespace's TTL jitter. A conditional command gets no jitter,
     /// because its key may be a lock.
     JitteredMs(u64),
-    /// The key's current deadline, if any. A new key gets that of [`Expiry::Default`].
+    /// The key's current expiry time, if any. A new key gets that of [`Expiry::Default`].
     Keep,
     /// The key expires at this Unix time, in ms, by the wall clock in the log. It gets no jitter. If the time
     /// has passed, the write deletes the key.
@@ -39,8 +39,9 @@ impl Expiry {
         if let Self::AtMs(at_ms) = self { Self::AfterMs(at_ms.saturating_sub(wall_ms)) } else { self }
     }
 
-    /// Returns the deadline of a key written at group time `now_ms` whose previous deadline was `current`,
-    /// ignoring the namespace's TTL policy. A Unix time must have been converted with [`Self::relative_to`].
+    /// Returns the expiry time of a key written at group time `now_ms` whose previous expiry time was
+    /// `current`, ignoring the namespace's TTL policy. A Unix time must have been converted with
+    /// [`Self::relative_to`].
     pub(crate) fn deadline(self, now_ms: u64, current: Option<u64>) -> Option<u64> {
         match self {
             Self::Default | Self::Never => None,

@@ -11,7 +11,7 @@ use super::{Access, Condition, Content, Expiry, Growth, Rejection, ReplicatedCom
 use crate::decimal;
 use crate::map::{Change, FoundRecord, KeyLocation, RecordValue, TtlMap};
 
-/// Increment an integer. The content type and deadline are preserved. A new key is JSON.
+/// Increment an integer. The content type and expiry time are preserved. A new key is JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incr {
     /// The key.
@@ -21,7 +21,7 @@ pub struct Incr {
     /// The number that an absent key counts as. If it is `None`, an absent key is rejected as `Missing`.
     pub init: Option<i64>,
     /// The TTL of a key that the command creates. It gets no jitter, which would shorten the window of a rate
-    /// limiter. With `None`, a new key gets the deadline of [`Expiry::Default`].
+    /// limiter. With `None`, a new key gets the expiry time of [`Expiry::Default`].
     pub ttl_ms: Option<u64>,
     /// The precondition that the key must meet to be incremented.
     pub condition: Condition,
@@ -66,9 +66,9 @@ impl ReplicatedCommand for Incr {
     }
 }
 
-/// Add to a decimal number. An absent key counts as zero. The content and the deadline stay; a new key is
-/// JSON and gets the deadline of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as text,
-/// or the command is rejected with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
+/// Add to a decimal number. An absent key counts as zero. The content and the expiry time stay; a new key is
+/// JSON and gets the expiry time of [`Expiry::Default`]. The reply is [`Reply::Written`] with the sum as
+/// text, or the command is rejected with [`Rejection::NotAFloat`] or [`Rejection::Overflow`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncrFloat {
     /// The key.

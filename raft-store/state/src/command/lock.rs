@@ -1,7 +1,7 @@
 //! `acquire-lock` and `release-lock`: distributed locks with fencing tokens.
 //!
-//! A lock is an ordinary key with a deadline, whose value is a [`LockValue`]. The owner is compared when the
-//! command is applied, so a client needs no read before it.
+//! A lock is an ordinary key with an expiry time, whose value is a [`LockValue`]. The owner is compared when
+//! the command is applied, so a client needs no read before it.
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;

@@ -126,7 +126,7 @@ commands! {
     CompareAndDelete,
     /// Set a new TTL on an existing key.
     Touch,
-    /// Remove the deadline of an existing key.
+    /// Remove the expiry time of an existing key.
     Persist,
     /// Increment an integer.
     Incr,

@@ -73,7 +73,7 @@ impl MoveElement {
     /// Returns the steps that follow the first one, given its reply.
     ///
     /// A rotation pushes before it pops, as in Redis. Otherwise a list of one element would be deleted and
-    /// created again, and would lose its deadline.
+    /// created again, and would lose its expiry time.
     pub fn remaining_steps(&self, reply: &Reply) -> Vec<Command> {
         let Some((_, push)) = self.push_command(reply) else { return Vec::new() };
         if self.peek_command().is_some() { vec![push, self.pop_command()] } else { vec![push] }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Command, Rejection, ReplicatedCommand, Reply};
 use crate::map::{NamespaceTable, TtlMap, client_namespace};
 
-/// Replace the group's namespaces, and remove the keys of the deleted ones. Other keys keep their deadlines
-/// until they are next written. An older table is a no-op, so any node may send its own at any time.
+/// Replace the group's namespaces, and remove the keys of the deleted ones. Other keys keep their expiry
+/// times until they are next written. An older table is a no-op, so any node may send its own at any time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNamespaces(pub Box<NamespaceTable>);
 

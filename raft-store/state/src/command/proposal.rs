@@ -76,6 +76,7 @@ const HAS_REQUESTS: u8 = 2;
 /// omitted and numbers are stored as differences.
 pub(super) fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
     put_varint(out, proposals.len() as u64);
+
     let mut last_sender = None;
     let mut end = 0;
     for TaggedProposal { tag, commands, request_starts } in proposals {
@@ -87,12 +88,14 @@ pub(super) fn put_proposals(out: &mut Vec<u8>, proposals: &[TaggedProposal]) {
             put_varint(out, sender.node);
             put_u64(out, sender.incarnation);
         }
+
         put_varint(out, sequence);
         put_varint(out, sequence.saturating_sub(tag.acknowledged_below));
         put_varint(out, tag.acknowledged.len() as u64);
         for &acknowledged in &tag.acknowledged {
             put_varint(out, acknowledged);
         }
+
         put_varint(out, (commands.start - end) as u64);
         put_varint(out, commands.len() as u64);
         if is_joined {
@@ -112,6 +115,7 @@ pub(super) fn proposals(
         let moved = usize::try_from(by).ok().and_then(|by| position.checked_add(by));
         moved.filter(|&moved| moved <= command_count).ok_or_else(invalid)
     };
+
     let count = input.count()?;
     let mut proposals = Vec::with_capacity(count.min(command_count));
     let mut sender = None;
@@ -124,18 +128,22 @@ pub(super) fn proposals(
         if flags & HAS_SENDER != 0 {
             sender = Some(Sender { node: input.varint()?, incarnation: input.u64()? });
         }
+
         let id = ProposalId { sender: sender.ok_or_else(invalid)?, sequence: input.varint()? };
         let acknowledged_below = id.sequence.checked_sub(input.varint()?).ok_or_else(invalid)?;
         let acknowledged = (0..input.count()?).map(|_| input.varint()).collect::<Result<_, _>>()?;
+
         let start = advance(end, input.varint()?)?;
         end = advance(start, input.varint()?)?;
         if start == end {
             return Err(invalid());
         }
+
         let tag = ProposalTag { id, acknowledged_below, acknowledged };
         let request_starts = if flags & HAS_REQUESTS == 0 { Vec::new() } else { input.value()? };
         proposals.push(TaggedProposal { tag, commands: start..end, request_starts });
     }
+
     Ok(proposals)
 }
 

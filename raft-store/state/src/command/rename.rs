@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply, Written};
 use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 
-/// Move a value to another key, with its content, deadline and creation time. It replaces the value of that
-/// key. The reply is [`Reply::Written`] about `to`, which gets a new version. The command is rejected with
-/// [`Rejection::Missing`] if `from` is absent, and with [`Rejection::ConditionNotMet`] if `to` must be absent
-/// and is not. A key that is renamed to itself stays as it is, including its version.
+/// Move a value to another key, with its content, expiry time and creation time. It replaces the value of
+/// that key. The reply is [`Reply::Written`] about `to`, which gets a new version. The command is rejected
+/// with [`Rejection::Missing`] if `from` is absent, and with [`Rejection::ConditionNotMet`] if `to` must be
+/// absent and is not. A key that is renamed to itself stays as it is, including its version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
     /// The old name of the key.
@@ -38,6 +38,7 @@ impl ReplicatedCommand for Rename {
         let to = KeyLocation::of(&self.to);
         let replaced = map.admit(to, Condition::None)?.is_some();
         let entry = map.admit(from, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
+
         if self.if_absent && replaced {
             return Err(Rejection::ConditionNotMet);
         }
@@ -47,6 +48,7 @@ impl ReplicatedCommand for Rename {
             let unchanged = Written { version, created: false, deadline: entry.deadline, value: None, len };
             return Ok(Reply::Written(unchanged));
         }
+
         let change = Change {
             content: &entry.content,
             value: RecordValue::Owned(entry.value),
@@ -62,8 +64,8 @@ impl ReplicatedCommand for Rename {
     }
 }
 
-/// Write a key's value, content and deadline to another key. If that key exists, it keeps its creation time,
-/// as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
+/// Write a key's value, content and expiry time to another key. If that key exists, it keeps its creation
+/// time, as with `set`. The reply is [`Reply::Written`] about `to`. The command is rejected with
 /// [`Rejection::Missing`] if `from` is absent. It is rejected with [`Rejection::ConditionNotMet`] if `to`
 /// exists and must not be replaced, or is `from` itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,6 +95,7 @@ impl Reply {
     /// Converts the times in the reply to the clock of another group, which is ahead by `by_ms`.
     pub fn shifted(self, by_ms: i64) -> Self {
         let shift = |time_ms: u64| time_ms.saturating_add_signed(by_ms);
+
         match self {
             Self::Written(mut written) => {
                 written.deadline = written.deadline.map(shift);

@@ -19,9 +19,9 @@ pub struct Set {
     pub key: Key,
     /// The value to store under the key.
     pub value: Bytes,
-    /// The content type of the value. The field deadlines of a hash are TTLs, which count from the write.
+    /// The content type of the value. The field expiry times of a hash are TTLs, which count from the write.
     pub content: Content,
-    /// The deadline that the key gets.
+    /// The expiry time that the key gets.
     pub expiry: Expiry,
     /// The precondition that the key must meet to be written.
     pub condition: Condition,
@@ -36,8 +36,8 @@ impl Set {
         Change { is_lock: self.condition == Condition::Absent, ..change }
     }
 
-    /// Writes the value, after the key has been admitted. `keeps_lock` says that the key remains a
-    /// distributed lock.
+    /// Writes the value. The caller has already checked with `TtlMap::admit` that the command may write the
+    /// key. `keeps_lock` is true if the key remains a distributed lock.
     #[inline]
     pub(super) fn write(
         &self,
@@ -51,6 +51,8 @@ impl Set {
         let deadline = map.keyspace.deadline(at, expiry, current);
         let mut change = self.change(current, deadline, map.time_ms());
         change.is_lock |= keeps_lock;
+
+        // Usually the command itself contains the value.
         let Some(id) = self.content.staged_id() else {
             map.invalidations.check_tags(at, &self.content, self.condition)?;
             if self.expiry.has_passed(map.wall_ms()) {
@@ -63,6 +65,9 @@ impl Set {
             }
             return map.write(at, change).map(Reply::Written);
         };
+
+        // Otherwise earlier commands have staged the value in chunks, and this command refers to it by its
+        // id.
         let Value { mut content, bytes } = map.staged.get(id)?.clone();
         content.shift_field_deadlines(map.time_ms().cast_signed());
         map.invalidations.check_tags(at, &content, self.condition)?;
@@ -72,6 +77,7 @@ impl Set {
             let change = Change { content: &content, value: RecordValue::Owned(bytes), ..change };
             Reply::Written(map.write(at, change)?)
         };
+
         map.staged.remove(id);
         Ok(reply)
     }

@@ -12,8 +12,8 @@ use crate::collection::{
 use crate::map::{Change, KeyLocation, RecordValue, TtlMap};
 use crate::reply_budget::ReplyBudget;
 
-/// Replace a key of any type, and its deadline, with the result of a query. An empty result deletes the key.
-/// The reply is the number of members ([`Reply::Collection`]).
+/// Replace a key of any type, and its expiry time, with the result of a query. An empty result deletes the
+/// key. The reply is the number of members ([`Reply::Collection`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
     /// The key to write. It may also be a source.

@@ -103,9 +103,9 @@ impl ValueEdit {
         Ok(bytes)
     }
 
-    /// Writes the value after `change` has modified it, preserving its deadline and media type. Text remains
-    /// text if it is still UTF-8 around the `changed` ranges. JSON becomes octets, because the result was not
-    /// validated as JSON.
+    /// Writes the value after `change` has modified it, preserving its expiry time and media type. Text
+    /// remains text if it is still UTF-8 around the `changed` ranges. JSON becomes octets, because the result
+    /// was not validated as JSON.
     pub(super) fn write(
         mut self,
         map: &mut TtlMap,

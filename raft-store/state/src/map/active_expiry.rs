@@ -2,7 +2,7 @@
 //!
 //! Expired entries are invisible immediately but are removed incrementally, so that no log entry is slow to
 //! apply. Both the number and the choice depend only on the replicated state, not on when a replica applies
-//! the entry. Entries are removed in the order (deadline, slot, hash, key).
+//! the entry. Entries are removed in the order (expiry time, slot, hash, key).
 //!
 //! With a backlog of `p` expired keys, a log entry of `c` commands removes:
 //!
@@ -59,7 +59,7 @@ fn remove_expired_item(
     let key = keyspace.slots().table(slot).and_then(|table| {
         let is_unlocked = |key: &KeyRef<'_>| txns.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
         table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
-            // A locked key has the same hash and deadline, so look for the unlocked one.
+            // A locked key has the same hash and expiry time, so look for the unlocked one.
             let same = table.iter_from(hash).map(|found| found.record);
             let mut same = same.take_while(|record| hash_of(record.key) == hash);
             let has_same_deadline = |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());

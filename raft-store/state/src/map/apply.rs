@@ -32,7 +32,7 @@ pub(crate) struct Change<'a> {
     /// The creation time that the key gets, in group time (ms).
     pub(crate) created_ms: u64,
     pub(crate) modified_ms: u64,
-    /// Whether the entry is probably a client's distributed lock. Ignored unless it has a deadline.
+    /// Whether the entry is probably a client's distributed lock. Ignored unless it has an expiry time.
     pub(crate) is_lock: bool,
 }
 
@@ -205,24 +205,27 @@ impl TtlMap {
             self.txns.key_lock(at).is_none(),
             "invariant 30: no command writes a key that a transaction has locked"
         );
+
         content.check()?;
         let len = content.uncompressed_len(value.as_bytes()).map_err(|_| Rejection::WrongContent)?;
         if len.max(value.as_bytes().len()) > VALUE_BYTES_CEILING && !matches!(content, Content::Collection(_))
         {
             return Err(Rejection::TooLarge);
         }
+
         let deadline = self.keyspace.cap_deadline(at, value.as_bytes(), deadline);
         let version = self.keyspace.next_version();
         let is_lock = is_lock && deadline.is_some();
         if created {
             self.events.emit(at.key, EventClass::New, "new");
         }
+
         let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
         self.keyspace.install(at, KeyWrite::Put { stamp: &stamp, content, value, created });
         Ok(Written { version, created, deadline, value: None, len: len as u64 })
     }
 
-    /// Writes a key's value and keeps its deadline. `current` is the stamp of its visible entry.
+    /// Writes a key's value and keeps its expiry time. `current` is the stamp of its visible entry.
     pub(crate) fn write_value(
         &mut self,
         at: KeyLocation<'_>,
@@ -234,7 +237,7 @@ impl TtlMap {
         self.write(at, Change::new(content, value, current, deadline, self.time_ms()))
     }
 
-    /// Gives a key another deadline and a new version. `current` is its visible entry.
+    /// Gives a key another expiry time and a new version. `current` is its visible entry.
     pub(crate) fn set_deadline(
         &mut self,
         at: KeyLocation<'_>,

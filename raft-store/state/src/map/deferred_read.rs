@@ -114,6 +114,7 @@ impl TtlMap {
         let mut bytes = 0;
         let mut work_bytes = 0;
         let mut locations = Vec::new();
+
         for (index, read) in reads.iter().enumerate() {
             if index % PREFETCH_BATCH == 0 && reads.len() >= PREFETCH_MIN {
                 self.locate(
@@ -121,6 +122,7 @@ impl TtlMap {
                     &mut locations,
                 );
             }
+
             let key = read.key();
             let part = read.part();
             let at = locations
@@ -129,12 +131,14 @@ impl TtlMap {
                 .flatten()
                 .unwrap_or_else(|| KeyLocation::of(key));
             let mut found = self.get_or_defer_at(at, key, part);
+
             if let Lookup::Hit(entry) = &found {
                 bytes += entry.unshared_bytes();
                 if bytes > bytes_max && index > 0 {
                     return;
                 }
             }
+
             work_bytes += part.work_bytes(|| self.scan_bytes(key).min(HEAVY_STRING_BYTES));
             if !on_result(read, &mut found, Position { slot: at.slot, hash: at.hash })
                 || work_bytes > READ_WORK_BYTES_MAX

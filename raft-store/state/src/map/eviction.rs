@@ -24,8 +24,8 @@ pub struct EvictionCandidate {
     pub bytes: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
     pub deadline: Option<u64>,
-    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has a
-    /// deadline.
+    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
+    /// expiry time.
     pub is_lock: bool,
     /// The group time when the value last changed, ms.
     pub modified_ms: u64,
@@ -147,8 +147,8 @@ impl<'a> KeyView<'a> {
         candidates
     }
 
-    /// Iterates over eviction candidates from the expiry index, which finds the keys with a deadline however
-    /// few they are. Looks up all items if there are at most `probes`, and otherwise that many, which
+    /// Iterates over eviction candidates from the expiry index, which finds the keys with an expiry time
+    /// however few they are. Looks up all items if there are at most `probes`, and otherwise that many, which
     /// `random` selects. Candidates may repeat.
     pub fn expiring_candidates(
         self,

@@ -1,11 +1,11 @@
-//! The expiry index: all entries with a deadline, ordered by deadline, slot and hash. Ties are broken by key,
-//! which only the slot's table knows.
+//! The expiry index: all entries with an expiry time, ordered by expiry time, slot and hash. Ties are broken
+//! by key, which only the slot's table knows.
 //!
-//! The index has exactly one item per stored entry with a deadline, so it can be rebuilt and is not part of a
-//! snapshot. Entries with the same deadline, slot and hash have equal items, one each.
+//! The index has exactly one item per stored entry with an expiry time, so it can be rebuilt and is not part
+//! of a snapshot. Entries with the same expiry time, slot and hash have equal items, one each.
 //!
 //! Items are stored in sorted runs of limited length. A run grows and shrinks in small steps to keep unused
-//! capacity low. Deadlines that arrive in order, as with a uniform TTL, fill the runs completely.
+//! capacity low. Expiry times that arrive in order, as with a uniform TTL, fill the runs completely.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ const RUN_ITEMS_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// The number of items by which a run's memory grows and shrinks.
 const RUN_ITEMS_STEP: usize = RUN_ITEMS_MAX / 8;
 
-/// An item of the expiry index, packed into 12 bytes: deadline (48 bits), slot (16) and key hash (32).
+/// An item of the expiry index, packed into 12 bytes: expiry time (48 bits), slot (16) and key hash (32).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ExpiryItem(u32, u32, KeyHash);
 
@@ -50,7 +50,7 @@ impl ExpiryItem {
     }
 }
 
-/// The index of all entries with a deadline.
+/// The index of all entries with an expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryIndex {
     runs: VecDeque<ExpiryRun>,
@@ -77,7 +77,7 @@ impl ExpiryIndex {
         self.len
     }
 
-    /// Returns the earliest deadline, ms of group time.
+    /// Returns the earliest expiry time, ms of group time.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.runs.front().map(|run| run.first.deadline_ms())
     }
@@ -116,7 +116,7 @@ impl ExpiryIndex {
         self.runs.insert(at + 1, upper);
     }
 
-    /// Changes an entry's deadline from `before` to `after`, if they differ.
+    /// Changes an entry's expiry time from `before` to `after`, if they differ.
     pub(crate) fn change(
         &mut self,
         KeyLocation { slot, hash, .. }: KeyLocation<'_>,
@@ -230,8 +230,8 @@ impl ExpiryIndex {
     }
 }
 
-/// Sorts items by deadline alone, and keeps the order of equal ones. This is a radix sort from the lowest
-/// digit up, with as many digits as the deadlines differ in. For millions of items a comparison sort takes
+/// Sorts items by expiry time alone, and keeps the order of equal ones. This is a radix sort from the lowest
+/// digit up, with as many digits as the expiry times differ in. For millions of items a comparison sort takes
 /// several times as long.
 fn sort_by_deadline(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
     const DIGIT_BITS: u32 = 11;

@@ -1,8 +1,8 @@
 //! Fill leases for read-through caching, which prevent stale sets.
 //!
-//! A lease is an entry with a deadline, stored under the same key in an internal namespace. Every write or
-//! delete of the key revokes it, even a delete of an absent key. A client that loaded the value earlier can
-//! then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
+//! A lease is an entry with an expiry time, stored under the same key in an internal namespace. Every write
+//! or delete of the key revokes it, even a delete of an absent key. A client that loaded the value earlier
+//! can then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
 //! Memcache at Facebook", NSDI 2013, section 3.2.1).
 
 use quorate_primitives::key::FILL_LEASES;

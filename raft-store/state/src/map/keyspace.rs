@@ -35,7 +35,7 @@ const EXPIRY_REBUILD_DIVISOR: usize = 16;
 pub struct Keyspace {
     header: MapHeader,
     slots: Slots,
-    /// The deadline of every entry that has one, unless a transaction has locked its key.
+    /// The expiry time of every entry that has one, unless a transaction has locked its key.
     expiry_index: ExpiryIndex,
     field_index: FieldIndex,
     /// The tables of slots that were migrated or flushed, until they are freed.
@@ -56,7 +56,8 @@ pub(super) enum KeyWrite<'a> {
     Put { stamp: &'a Stamp, content: &'a Content, value: RecordValue<'a>, created: bool },
     /// Removes the key. Its next entry will have a higher version than this.
     Delete { version: u64 },
-    /// Deletes a key that is absent. That is no change to the key, but shows that its origin has changed.
+    /// Deletes a key that is absent. The key does not change, but the deletion shows that its value at the
+    /// cache's origin has changed.
     DeleteAbsent,
 }
 
@@ -84,8 +85,8 @@ pub(crate) struct MapHeader {
     pub(crate) expired_total: u64,
     /// The number of keys evicted since the group was created.
     pub(crate) evicted_total: u64,
-    /// The latest time that the request of an expired and removed idempotency record has stated, in ms of
-    /// cluster time. A request that states no later time may be a copy of one that was executed.
+    /// The latest time stated by any request whose idempotency record has expired and been removed, in ms of
+    /// cluster time. A request that states no later time may be a duplicate of one that was executed.
     pub(crate) expired_requests_until_ms: u64,
     /// Epoch of the last slot assignment; 0 before the first.
     pub(crate) epoch: u64,
@@ -139,7 +140,7 @@ pub struct MapStats {
     /// The bytes of all entries by the map's own accounting: the key, the value and the overhead of each
     /// entry, and the overhead of each slot in use.
     pub bytes: u64,
-    /// The number of entries in `keys` whose deadline has passed.
+    /// The number of entries in `keys` whose expiry time has passed.
     pub expired_pending: u64,
     /// The estimated share of `bytes` used by expired entries, assuming the average entry size.
     pub expired_pending_bytes: u64,
@@ -149,7 +150,7 @@ pub struct MapStats {
     pub evicted_total: u64,
 }
 
-/// A change of an entry's deadline, which the expiry index does not reflect yet.
+/// A change of an entry's expiry time, which the expiry index does not reflect yet.
 pub(super) struct DeadlineChange<'a> {
     pub(super) at: KeyLocation<'a>,
     pub(super) before: Option<u64>,
@@ -306,7 +307,7 @@ impl Keyspace {
         self.header.version = version;
     }
 
-    /// Sets the TTL policies. Existing keys keep their deadlines until they are next written.
+    /// Sets the TTL policies. Existing keys keep their expiry times until they are next written.
     pub(crate) fn set_namespaces(&mut self, table: NamespaceTable) {
         self.header.namespaces = Arc::new(table);
     }
@@ -390,7 +391,7 @@ impl Keyspace {
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
-    /// Lets `write` overwrite entries directly, for parallel replay. It must return every deadline that it
+    /// Lets `write` overwrite entries directly, for parallel replay. It must return every expiry time that it
     /// changed. Neither dirty keys nor the change feed record these writes.
     pub(super) fn write_slots<'a>(&mut self, write: impl FnOnce(&mut Slots) -> Vec<Vec<DeadlineChange<'a>>>) {
         for DeadlineChange { at, before, after } in write(&mut self.slots).into_iter().flatten() {
@@ -515,7 +516,7 @@ impl Keyspace {
             self.raise_expired_requests(self.expired_requests_until_ms(at));
         }
 
-        // The size of the slot saves most writes the lookup.
+        // Skip the lookup if the whole slot is too small to contain a large value, as it is for most writes.
         let table = self.slots.table(at.slot).filter(|table| table.bytes() > BACKGROUND_FREE_BYTES as u64);
         let found = table.and_then(|table| table.get(at.hash, at.key));
         let Some(found) = found.filter(|found| found.record.value_len > BACKGROUND_FREE_BYTES) else {

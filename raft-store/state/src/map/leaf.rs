@@ -100,6 +100,7 @@ impl FoundRecord<'_> {
         if let Some(collection) = self.collection() {
             return self.collection_part(collection, part, budget);
         }
+
         let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge | ValuePart::Speculative);
         let shared = match self.large {
             Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
@@ -109,6 +110,7 @@ impl FoundRecord<'_> {
             }
             _ => None,
         };
+
         let should_decompress = !is_full && self.record.is_compressed;
         // A metadata read needs only the length, so skip the decompression.
         let stored = match part {
@@ -119,6 +121,7 @@ impl FoundRecord<'_> {
         };
         // A corrupt value cannot be sliced. Return all of it, so that the reader detects the corruption.
         let Ok(stored) = stored else { return self.to_entry() };
+
         let value = match (shared, part) {
             (Some(shared), _) => shared,
             (None, ValuePart::Call(_)) => CollectionReply::Rejected(Rejection::WrongType).encode(),
@@ -189,7 +192,7 @@ impl FoundRecord<'_> {
         self.record.stamp.deadline
     }
 
-    /// Returns the earliest deadline of the entry and its hash fields, if it has passed at `now_ms`.
+    /// Returns the earliest expiry time of the entry and its hash fields, if it has passed at `now_ms`.
     pub fn due_since(&self, now_ms: u64) -> Option<u64> {
         let earliest = self.record.stamp.deadline.into_iter().chain(self.record.field_deadline).min();
         earliest.filter(|&deadline| deadline <= now_ms)

@@ -44,8 +44,8 @@ impl<'a> KeyView<'a> {
         Some(self.visible(at).map_or(absent, |found| Condition::Version(found.record.stamp.version)))
     }
 
-    /// Returns the earliest deadline of a key or its hash fields that has passed at `now_ms`, and that takes
-    /// effect only with a further log entry. Until then, the key's state is out of date.
+    /// Returns the earliest expiry time of a key or its hash fields that has passed at `now_ms`, and that
+    /// takes effect only with a further log entry. Until then, the key's state is out of date.
     pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let deadline = self.visible(key.into())?.deadline();
         let pending = deadline.filter(|&deadline| self.keyspace.time_ms() < deadline && deadline <= now_ms);
@@ -91,7 +91,7 @@ impl<'a> KeyView<'a> {
 /// small enough that everything is still cached when the last command is applied.
 pub(super) const PREFETCH_BATCH: usize = 32;
 pub(super) const PREFETCH_MIN: usize = 4;
-/// A smaller map stays in the CPU's caches.
+/// The map size from which lookups are prefetched. A smaller map stays in the CPU's caches.
 pub(super) const PREFETCH_MAP_BYTES_MIN: u64 = if cfg!(test) { 64 } else { 4 << 20 };
 
 impl Slots {
@@ -100,6 +100,8 @@ impl Slots {
         if locations.len() < PREFETCH_MIN {
             return;
         }
+
+        // Each pass reads one level of the structure for all keys, so that their cache misses overlap.
         let locations = &locations[..locations.len().min(PREFETCH_BATCH)];
         let mut tables = [None; PREFETCH_BATCH];
         for (table, at) in tables.iter_mut().zip(locations.iter().flatten()) {
@@ -107,12 +109,14 @@ impl Slots {
         }
         let tables = &tables[..locations.len()];
         let roots = tables.iter().flatten().fold(0, |all, (_, table)| all ^ table.root_hashes());
+
         let mut leaves = [None; PREFETCH_BATCH];
         for (leaf, (hash, table)) in leaves.iter_mut().zip(tables.iter().flatten()) {
             *leaf = table.near(*hash).map(|leaf| (*hash, leaf));
         }
         let leaves = &leaves[..locations.len()];
         let counts: usize = leaves.iter().flatten().map(|(_, leaf)| leaf.count()).sum();
+
         let mut records = [None; PREFETCH_BATCH];
         for (record, (hash, leaf)) in records.iter_mut().zip(leaves.iter().flatten()) {
             *record = Some((*leaf, leaf.guess(*hash)));
@@ -121,6 +125,7 @@ impl Slots {
         let starts: usize = records.clone().map(|(leaf, at)| leaf.start(*at)).sum();
         let edges = records.filter_map(|(leaf, at)| leaf.edges(*at));
         let edges = edges.fold(0, |all, (first, last)| all ^ first ^ last);
+
         // Without `black_box`, the compiler would remove the prefetching reads as unused.
         std::hint::black_box((roots, counts, starts, edges));
     }

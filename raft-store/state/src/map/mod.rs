@@ -2,14 +2,14 @@
 //!
 //! Entries are stored in copy-on-write tables, one per slot, so [`TtlMap::freeze`] is a cheap clone and later
 //! writes copy only the slots they touch. Expiry depends only on group time, which advances only through
-//! applied log entries. A key whose deadline is at or before group time is invisible, even if it has not been
-//! removed yet.
+//! applied log entries. A key whose expiry time is at or before group time is invisible, even if it has not
+//! been removed yet.
 //!
 //! ```text
 //! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, namespaces
 //!         │            ├─ slots          slot ── table ── leaf ── page of packed records, large values
-//!         │            ├─ expiry index   (deadline, slot, hash) of every entry with a deadline
-//!         │            ├─ field index    (earliest field deadline, key) of every hash that has one
+//!         │            ├─ expiry index   (expiry time, slot, hash) of every entry that expires
+//!         │            ├─ field index    (earliest field expiry time, key) of every hash that has one
 //!         │            └─ ChangeFeed, DirtyKeys   local observers of every write
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
 //!         ├─ IncomingMigration   slots that are staged but not owned yet
@@ -305,7 +305,7 @@ impl TtlMap {
         self.keyspace.version()
     }
 
-    /// Returns the earliest deadline of all entries and hash fields, expired or not.
+    /// Returns the earliest expiry time of all entries and hash fields, expired or not.
     pub fn next_deadline(&self) -> Option<u64> {
         let of_fields = self.keyspace.field_index().next_deadline();
         self.keyspace.expiry_index().next_deadline().into_iter().chain(of_fields).min()

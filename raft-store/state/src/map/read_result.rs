@@ -128,7 +128,7 @@ pub struct Entry {
     pub deadline: Option<u64>,
     /// Group time when the key was created, ms.
     pub created_ms: u64,
-    /// The group time when the value last changed, ms. A new deadline alone does not change it.
+    /// The group time when the value last changed, ms. A new expiry time alone does not change it.
     pub modified_ms: u64,
 }
 

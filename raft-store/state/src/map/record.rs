@@ -1,7 +1,7 @@
 //! The record format: the encoding of one entry, shared by map pages and snapshot chunks.
 //!
 //! ```text
-//! flags           u8      bits 0-1 content, 2 there is a deadline, 3 modified after it was created,
+//! flags           u8      bits 0-1 content, 2 the key expires, 3 modified after it was created,
 //!                         4 a namespace other than 0, 5 probably a lock, 6 compressed, 7 a collection
 //! namespace       u16     if bit 4 is set
 //! key length      varint
@@ -9,8 +9,8 @@
 //! version         varint
 //! created         varint  ms of group time
 //! modified        varint  ms since created, if bit 3 is set; never 0
-//! deadline        varint  ms since modified (modulo 2⁶⁴), if bit 2 is set
-//! field deadline  varint  the earliest one of a hash, if bits 7 and 0 are set
+//! expiry time     varint  ms since modified (modulo 2⁶⁴), if bit 2 is set
+//! field expiry    varint  the earliest field expiry time of a hash, if bits 7 and 0 are set
 //! media type      length u8 and bytes, only for content 3. If the value has tags, the length is 0,
 //!                 followed by its real content u8, a media type if that is 3, and the tags: length varint
 //!                 and bytes
@@ -49,7 +49,7 @@ const HAS_NAMESPACE: u8 = 0b1_0000;
 const IS_LOCK: u8 = 0b10_0000;
 const IS_COMPRESSED: u8 = 0b100_0000;
 const IS_COLLECTION: u8 = 0b1000_0000;
-/// A collection has no content type, so one of those bits says that it has field deadlines.
+/// A collection has no content type, so one of those bits says that it has field expiry times.
 const HAS_FIELD_DEADLINE: u8 = IS_COLLECTION | 1;
 const MEDIA: u8 = 3;
 
@@ -60,8 +60,8 @@ pub(crate) struct Stamp {
     pub(crate) deadline: Option<u64>,
     pub(crate) created_ms: u64,
     pub(crate) modified_ms: u64,
-    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has a
-    /// deadline.
+    /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
+    /// expiry time.
     pub(crate) is_lock: bool,
 }
 
@@ -76,7 +76,7 @@ impl Stamp {
 pub(crate) struct Record<'a> {
     pub(crate) key: KeyRef<'a>,
     pub(crate) stamp: Stamp,
-    /// The earliest field deadline of a hash.
+    /// The earliest field expiry time of a hash.
     pub(crate) field_deadline: Option<u64>,
     /// The length of the value as it is stored.
     pub(crate) value_len: usize,
@@ -119,11 +119,13 @@ pub(crate) fn put_head(
     let flags = flags.iter().map(|(is_set, flag)| u8::from(*is_set) * flag);
     let first = if content.tags().is_some() { MEDIA } else { content.tag() };
     out.push(flags.fold(first, |all, flag| all | flag));
+
     if key.namespace != 0 {
         out.extend_from_slice(&key.namespace.to_le_bytes());
     }
     put_varint(out, key.user_key.len() as u64);
     out.extend_from_slice(key.user_key);
+
     put_varint(out, stamp.version);
     put_varint(out, stamp.created_ms);
     if modified > 0 {
@@ -135,6 +137,7 @@ pub(crate) fn put_head(
     if let Some(deadline) = field_deadline {
         put_varint(out, deadline);
     }
+
     if content.tags().is_some() {
         out.extend([0, content.tag()]);
     }
@@ -146,6 +149,7 @@ pub(crate) fn put_head(
         put_varint(out, tags.as_bytes().len() as u64);
         out.extend_from_slice(tags.as_bytes());
     }
+
     put_varint(out, value_len as u64);
 }
 
@@ -159,17 +163,21 @@ impl<'a> Record<'a> {
         if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) & !HAS_FIELD_DEADLINE != 0 {
             return Err(DecodeError::Unknown { what: "record flags", value: flags.into() });
         }
+
         let key = input.key(flags)?;
         let stamp = input.stamp(flags)?;
         let field_deadline = if has_field_deadline(flags) { Some(input.varint()?) } else { None };
+
         let content = if is_collection { 0 } else { flags & CONTENT_BITS };
         let base = ContentInfo { content, media: &[], tags: &[] };
         let content_info;
         (content_info, input) = if content == MEDIA { input.content_info()? } else { (base, input) };
+
         let value_len = usize::try_from(input.varint()?).unwrap_or(usize::MAX);
         if value_len > if is_collection { COLLECTION_BYTES_MAX } else { VALUE_BYTES_CEILING } {
             return Err(DecodeError::Invalid("value length"));
         }
+
         let (head, after) = bytes.split_at(bytes.len() - input.0.len());
         let is_compressed = flags & IS_COMPRESSED != 0;
         Ok(Self {

@@ -87,7 +87,7 @@ pub struct KeyPage {
     /// The position to resume from, or `None` at the end of the slots. A page may be empty before the scan
     /// has ended.
     pub next: Option<Position>,
-    /// The earliest deadline of the returned keys.
+    /// The earliest expiry time of the returned keys.
     pub deadline: Option<u64>,
 }
 

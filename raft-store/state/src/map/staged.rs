@@ -48,10 +48,12 @@ impl StagedValues {
             let staged = self.begin(start, keyspace)?;
             self.0.insert(*id, Arc::new(staged));
         }
+
         let Some(staged) = self.0.get_mut(id) else { return Ok(0) };
         if staged.chunks != *sequence {
             return Ok(staged.chunks);
         }
+
         let is_cut_short = mutant!(ExposePartialValue) && *sequence > 0 && is_last(chunk);
         let staged = Arc::make_mut(staged);
         if let Err(error) = staged.assembler.push(if is_cut_short { &[ENDS_VALUE][..] } else { &chunk[..] }) {
@@ -60,6 +62,7 @@ impl StagedValues {
         }
         staged.chunks += 1;
         staged.since_ms = keyspace.time_ms();
+
         let chunks = staged.chunks;
         let quota = staged.quota;
         if quota.is_some_and(|(namespace, quota_bytes)| self.imported_bytes(namespace) > quota_bytes) {
@@ -81,6 +84,7 @@ impl StagedValues {
         if self.0.len() >= STAGED_VALUES_MAX {
             return Err(Rejection::TooMany);
         }
+
         let mut quota = None;
         let (assembler, shared_bytes) = match start {
             &StageStart::Imported { bytes, namespace, quota_bytes } => {
@@ -105,6 +109,7 @@ impl StagedValues {
                 (ValueAssembler::changing(base), shared_bytes)
             }
         };
+
         Ok(StagedValue {
             assembler,
             chunks: 0,

@@ -176,7 +176,7 @@ fn expiry_removes_limited_number_per_entry() {
         "expired keys are invisible, whether or not they are removed"
     );
 
-    // The earliest deadlines go first, and each command adds two removals to the budget.
+    // The earliest expiry times go first, and each command adds two removals to the budget.
     apply(&mut map, 200, &[set(numbered(1000), 50), set(numbered(1001), 50)]);
     assert_eq!(map.stats().keys, 227 - (64 + 2 * 2 + 227 / 32) + 2);
     assert_eq!(map.next_deadline(), Some(110));

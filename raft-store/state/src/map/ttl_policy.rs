@@ -56,7 +56,7 @@ fn mixed(number: u64) -> u64 {
 }
 
 impl Keyspace {
-    /// Returns the deadline that a key gets if it is written now. `current` is the stamp of its visible
+    /// Returns the expiry time that a key gets if it is written now. `current` is the stamp of its visible
     /// entry.
     pub(crate) fn deadline(
         &self,
@@ -87,7 +87,7 @@ impl Keyspace {
         self.ttl_policies().get(&at.key.namespace)?.max_ms
     }
 
-    /// Limits the deadline of a key that is written with `value` to the maximum TTL of its namespace.
+    /// Limits the expiry time of a key that is written with `value` to the maximum TTL of its namespace.
     pub(super) fn cap_deadline(
         &self,
         at: KeyLocation<'_>,
@@ -103,7 +103,7 @@ impl Keyspace {
         deadline.into_iter().chain(latest).min()
     }
 
-    /// Returns the deadline of the lock that is stored under a key, if `value` is that same lock.
+    /// Returns the expiry time of the lock that is stored under a key, if `value` is that same lock.
     fn granted_deadline(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<u64> {
         if !at.key.user_key().starts_with(LOCK_PREFIX) || value.len() > LOCK_VALUE_BYTES_MAX {
             return None;

@@ -19,7 +19,7 @@ use super::leaf::EntrySummary;
 use super::record::{INLINE_VALUE_BYTES_MAX, Record};
 use crate::key_hash::KeyRef;
 
-/// The usage of a set of entries: their number, size and deadlines.
+/// The usage of a set of entries: their number, size and expiry times.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The number of entries, including expired ones that are not removed yet.
@@ -28,10 +28,10 @@ pub struct Usage {
     pub bytes: u64,
     /// The bytes used by entries that are probably distributed locks.
     pub lock_bytes: u64,
-    /// The number of entries that have a deadline.
+    /// The number of entries that have an expiry time.
     pub expiring: u64,
-    /// The sum of the entries' deadlines, in ms of group time. That of an idempotency record counts once for
-    /// each of its bytes, so that a refusal can compute when enough bytes will have expired.
+    /// The sum of the entries' expiry times, in ms of group time. That of an idempotency record counts once
+    /// for each of its bytes, so that a refusal can compute when enough bytes will have expired.
     pub deadlines_ms: u128,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct UsageByNamespace {
     all: Usage,
     /// The counts of all namespaces except the default one. Each of them has entries.
     others: BTreeMap<NamespaceId, Usage>,
-    /// The number of hashes that have field deadlines.
+    /// The number of hashes that have field expiry times.
     expiring_hashes: u64,
 }
 
@@ -166,13 +166,14 @@ impl UsageByNamespace {
 /// Memory of an entry beyond its record, in bytes: tag and end (4), its share of a page's reference counts,
 /// address and allocation (about 4), holes that the allocator keeps (about 8).
 pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 16;
-/// Memory of a deadline beyond the record, in bytes: 12 in the expiry index and about 2 of spare capacity.
+/// Memory of an expiry time beyond the record, in bytes: 12 in the expiry index and about 2 of spare
+/// capacity.
 pub(super) const DEADLINE_OVERHEAD_BYTES: u64 = 14;
 /// Memory of a large value beyond its own bytes: address, length and allocation. It is stored outside the
 /// page.
 pub(super) const LARGE_VALUE_OVERHEAD_BYTES: u64 = 64;
-/// Memory of a hash with field deadlines beyond its record and a copy of its key, in bytes: its item in the
-/// field index.
+/// Memory of a hash with field expiry times beyond its record and a copy of its key, in bytes: its item in
+/// the field index.
 pub(super) const FIELD_DEADLINE_OVERHEAD_BYTES: u64 = 96;
 /// Memory of a non-empty slot, in bytes: its table and the capacity for page pointers.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 200;

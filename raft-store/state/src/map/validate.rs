@@ -22,6 +22,8 @@ impl TtlMap {
         let used = used_slots(self.keyspace.owned(), &self.txns, &self.incoming);
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
         self.keyspace.expiry_index().validate()?;
+
+        // Compute the totals and the indexes again from the entries, to compare them with the stored ones.
         let head = self.keyspace.header();
         let entries =
             || tables.iter().flat_map(|(slot, table)| table.iter().map(move |found| (*slot, found)));
@@ -31,11 +33,13 @@ impl TtlMap {
         for (_, table) in &tables {
             usage.add_all(table.usage());
         }
+
         let mut expiry_items: Vec<ExpiryItem> = entries()
             .filter(|(_, found)| self.txns.key_lock(found.record.key.into()).is_none())
             .filter_map(|(slot, found)| found.expiry_item(slot))
             .collect();
         expiry_items.sort_unstable();
+
         let mut field_index = FieldIndex::default();
         for (slot, found) in entries().filter(|(_, found)| found.record.field_deadline.is_some()) {
             if self.txns.key_lock(found.record.key.into()).is_none() {
@@ -43,6 +47,7 @@ impl TtlMap {
                 field_index.change(found.record.key, self.keyspace.owns(slot), None, deadline);
             }
         }
+
         let rules = [
             (field_index == *self.keyspace.field_index(), "the field index has the wrong items"),
             (entries().count() as u64 == self.keyspace.slots().key_count(), "keys are miscounted"),

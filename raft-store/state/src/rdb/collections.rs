@@ -24,6 +24,7 @@ pub(super) fn read(
         value_type::HASH_ZIPLIST | value_type::SORTED_SET_ZIPLIST => PackedEncoding::Ziplist,
         _ => PackedEncoding::Listpack,
     };
+
     let mut dict = Dict::default();
     let mut sorted = SortedSetLoader::default();
     match value_type {
@@ -31,6 +32,7 @@ pub(super) fn read(
         | value_type::LIST_ZIPLIST
         | value_type::LIST_OF_ZIPLISTS
         | value_type::LIST_OF_LISTPACKS => list(value_type, input, budget),
+
         value_type::SET => {
             for _ in 0..count(input)? {
                 add_name(&mut dict, &string(input, budget)?, b"", budget)?;
@@ -44,6 +46,7 @@ pub(super) fn read(
             }
             Ok(Collection::Set(dict))
         }
+
         value_type::HASH => {
             for _ in 0..count(input)? {
                 add_name(&mut dict, &string(input, budget)?, &string(input, budget)?, budget)?;
@@ -57,6 +60,7 @@ pub(super) fn read(
             }
             Ok(Collection::Hash(dict.into()))
         }
+
         value_type::SORTED_SET | value_type::SORTED_SET_TEXT => {
             for _ in 0..count(input)? {
                 let member = string(input, budget)?;
@@ -77,6 +81,7 @@ pub(super) fn read(
             }
             sorted.flush().map(|()| Collection::SortedSet(sorted.set))
         }
+
         value => Err(value_type::unknown(value)),
     }
 }

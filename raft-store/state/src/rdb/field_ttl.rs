@@ -1,4 +1,4 @@
-//! Hashes with field deadlines (Redis 7.4 and Valkey 9). The deadlines are in Unix milliseconds.
+//! Hashes with field expiry times (Redis 7.4 and Valkey 9). The expiry times are in Unix milliseconds.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
@@ -12,7 +12,7 @@ use crate::collection::{Dict, Hash};
 pub(super) const VALKEY_HASH: u8 = 22;
 pub(super) const HASH: u8 = 24;
 pub(super) const HASH_LISTPACK: u8 = 25;
-/// Valkey's deadline value for a field without a TTL.
+/// Valkey's expiry time value for a field without a TTL.
 const NEVER: u64 = u64::MAX;
 
 pub(super) fn has_deadlines(value_type: u8, is_valkey: bool) -> bool {
@@ -36,7 +36,7 @@ pub(super) fn read(
             }
         }
         HASH => {
-            // Each deadline is stored as its offset from the earliest one, plus 1. Zero means no TTL.
+            // Each expiry time is stored as its offset from the earliest one, plus 1. Zero means no TTL.
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
                 let deadline_ms = number(input)?.checked_sub(1).map(|after| first_ms.saturating_add(after));
@@ -57,6 +57,7 @@ pub(super) fn read(
             }
         }
     }
+
     let mut hash = Hash::from(loader.fields);
     for (field, deadline_ms) in loader.deadlines {
         hash.set_deadline(&field, deadline_ms);
@@ -80,7 +81,7 @@ impl HashLoader {
     ) -> Result<(), DecodeError> {
         add_name(&mut self.fields, &field, value, budget)?;
         if let Some(deadline_ms) = deadline_ms {
-            // The deadlines are a sorted set, which stores each field twice.
+            // The expiry times are a sorted set, which stores each field twice.
             budget.store(2 * (field.len() + size_of::<u64>()))?;
             self.deadlines.push((field, deadline_ms));
         }
@@ -88,7 +89,7 @@ impl HashLoader {
     }
 }
 
-/// Appends a hash, in the encoding [`HASH`], whose earliest deadline is `first_ms`.
+/// Appends a hash, in the encoding [`HASH`], whose earliest expiry time is `first_ms`.
 pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
     put_u64(out, first_ms);
     put_length(out, hash.len() as u64);

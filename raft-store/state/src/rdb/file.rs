@@ -19,7 +19,7 @@ pub struct RdbKey {
     pub key: Bytes,
     /// The key's decoded value.
     pub value: RdbValue,
-    /// The key's deadline, in Unix milliseconds.
+    /// The key's expiry time, in Unix milliseconds.
     pub deadline_ms: Option<u64>,
 }
 
@@ -164,6 +164,7 @@ impl RdbReader {
                 self.retry_at_bytes = 2 * self.rest.len();
                 self.is_incomplete = false;
             }
+
             let mut input = Decoder::new(self.rest.clone());
             let item =
                 if self.version == 0 { self.read_header(&mut input)? } else { self.read_item(&mut input) };
@@ -247,11 +248,13 @@ impl RdbReader {
                 opcode::END => return self.verify_checksum(input).map(|()| Some(RdbItem::End)),
                 value_type => value_type,
             };
+
             let key = string(input, &mut DecodeBudget::new(0, 0))?;
             let database = self.database;
             if let Some(type_name) = unsupported::skip_value(value_type, input)? {
                 return Ok(Some(RdbItem::Unsupported { database, key, type_name }));
             }
+
             let mut after = input.clone();
             skip_value::value(value_type, self.is_valkey, &mut after)?;
             let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);

@@ -2,7 +2,7 @@
 //!
 //! [`RdbValue::load`] reads the encodings of Redis 2.8 to 8.8 and Valkey 7.2 to 9.1. [`RdbValue::dump`]
 //! writes the simplest encoding of each type, which Redis 5 and later can read (Redis 7 for streams, and
-//! Redis 7.4 for hashes with field deadlines). [`RdbWriter`] writes files with the same encodings.
+//! Redis 7.4 for hashes with field expiry times). [`RdbWriter`] writes files with the same encodings.
 
 mod collections;
 mod field_ttl;
@@ -27,7 +27,7 @@ pub use file::{RdbFileError, RdbItem, RdbKey, RdbReader};
 pub use functions::{dump_libraries, load_libraries};
 pub use writer::{FieldTtlUnsupported, RdbFormat, RdbWriter};
 
-/// An RDB value, without its key and TTL. Field deadlines are in Unix milliseconds.
+/// An RDB value, without its key and TTL. Field expiry times are in Unix milliseconds.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RdbValue {
     /// A string.
@@ -57,7 +57,7 @@ const VALKEY_VERSION: u16 = 80;
 const VERSION: u16 = 9;
 /// The RDB version used for writing streams: the first with the entries-added counter.
 const STREAM_VERSION: u16 = 10;
-/// The first RDB version with field deadlines.
+/// The first RDB version with field expiry times.
 const FIELD_TTL_VERSION: u16 = 12;
 /// The size of the footer that follows a value: the RDB version and a checksum.
 const FOOTER_BYTES: usize = size_of::<u16>() + size_of::<u64>();

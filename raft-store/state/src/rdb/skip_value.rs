@@ -20,6 +20,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
         | value_type::SET_LISTPACK
         | value_type::SORTED_SET_ZIPLIST
         | value_type::SORTED_SET_LISTPACK => skip_string(input),
+
         value_type::LIST | value_type::SET | value_type::LIST_OF_ZIPLISTS => each(input, skip_string),
         value_type::HASH => each(input, pair),
         value_type::SORTED_SET => each(input, |input| {
@@ -36,6 +37,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
             number(input)?;
             skip_string(input)
         }),
+
         _ if value_type::is_stream(value_type) => stream(value_type, input),
         field_ttl::VALKEY_HASH if is_valkey => each(input, |input| {
             pair(input)?;
@@ -52,6 +54,7 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
             time_or_score(input)?;
             skip_string(input)
         }
+
         value => Err(value_type::unknown(value)),
     }
 }

@@ -72,6 +72,7 @@ fn read_entries(
 ) -> Result<(), DecodeError> {
     let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
     let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
+
     // The listpack's size bounds the master field names. They are charged per entry that stores them.
     let mut names = PagedListBuilder::default();
     for _ in 0..integer(&mut node)? {
@@ -79,12 +80,14 @@ fn read_entries(
     }
     let names = names.finish();
     integer(&mut node)?;
+
     for _ in 0..all {
         let flags = integer(&mut node)?;
         let ms = integer(&mut node)?;
         let seq = integer(&mut node)?;
         let id = StreamId { ms: first.ms.wrapping_add_signed(ms), seq: first.seq.wrapping_add_signed(seq) };
         let is_live = flags & IS_DELETED == 0;
+
         let mut fields = PagedListBuilder::default();
         let mut push = |element: &[u8]| match is_live {
             true => budget.store_element(element).map(|()| fields.push(element)),
@@ -101,11 +104,13 @@ fn read_entries(
             }
         }
         integer(&mut node)?;
+
         if is_live {
             budget.store(ID_BYTES)?;
             stream.add_items(id, &fields.finish());
         }
     }
+
     if node.next_element()?.is_some() { Err(INVALID) } else { Ok(()) }
 }
 
@@ -122,6 +127,7 @@ fn read_group(
     if value_type != value_type::STREAM {
         number(input)?; // Entries read, which is derived from the last delivered ID.
     }
+
     let mut delivered = BTreeMap::new();
     for _ in 0..count(input)? {
         budget.store(PENDING_HEAD_BYTES)?;
@@ -129,6 +135,7 @@ fn read_group(
             return Err(DecodeError::Invalid("stream: a pending entry is duplicate"));
         }
     }
+
     for _ in 0..count(input)? {
         let consumer = string(input, budget)?;
         let seen_ms = input.u64()?;
@@ -141,6 +148,7 @@ fn read_group(
         }
         groups.change_pending(group, &read_owned(&consumer, &mut delivered, input, budget)?);
     }
+
     if value_type >= value_type::STREAM_5 {
         let released = read_owned(RELEASED_CONSUMER, &mut delivered, input, budget)?;
         if !released.is_empty() {
@@ -148,6 +156,7 @@ fn read_group(
             groups.change_pending(group, &released);
         }
     }
+
     // Every pending entry must belong to a consumer.
     if delivered.is_empty() { Ok(()) } else { Err(INVALID) }
 }
@@ -182,6 +191,7 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
         for number in [chunk.len() as i64, 0, 0, 0] {
             listpack.put_integer(number);
         }
+
         for (id, fields) in chunk {
             let differences =
                 [id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq)].map(u64::cast_signed);
@@ -196,11 +206,13 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
         }
         put_string(out, &listpack.finish());
     }
+
     put_length(out, entries.len() as u64);
     put_id(out, stream.last_id);
     put_id(out, entries.first().map_or(StreamId::ZERO, |(id, _)| *id));
     put_id(out, stream.max_deleted_id);
     put_length(out, stream.entries_added);
+
     put_length(out, stream.groups.count() as u64);
     for group in stream.groups.sorted() {
         put_group(out, group);

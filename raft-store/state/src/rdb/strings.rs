@@ -83,12 +83,14 @@ fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError>
     if len > compressed.len() as u64 * EXPANSION_MAX {
         return Err(INVALID);
     }
+
     let mut out = Vec::with_capacity(len as usize);
     while let [first, after @ ..] = compressed {
         // Only the declared length was charged to the budget.
         if out.len() as u64 >= len {
             return Err(INVALID);
         }
+
         let count = usize::from(first >> 5);
         let far = usize::from(first & 0x1f);
         if count == 0 {
@@ -97,6 +99,8 @@ fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError>
             compressed = after;
             continue;
         }
+
+        // Anything other than a literal run is a back reference to earlier output.
         let (more, after) = match after {
             [more, after @ ..] if count == 7 => (usize::from(*more), after),
             after => (0, after),
@@ -110,6 +114,7 @@ fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError>
         }
         compressed = after;
     }
+
     if out.len() as u64 == len { Ok(out.into()) } else { Err(INVALID) }
 }
 

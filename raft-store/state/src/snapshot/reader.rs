@@ -40,6 +40,7 @@ where
             break header;
         }
     };
+
     let parts = parallel_map(split_into_tasks(readers, first..chunks, &chunk)?, |task| {
         let mut loader = SlotRangeLoader::new(&header, exempt, task.span);
         let mut buffer = Vec::new();
@@ -53,6 +54,7 @@ where
         }
         Ok::<_, E>(loader.finish())
     });
+
     Ok(merge_into_map(header, parts.into_iter().collect::<Result<_, E>>()?)?)
 }
 

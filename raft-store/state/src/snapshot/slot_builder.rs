@@ -138,12 +138,15 @@ impl<'a> RecordReader<'a> {
         if self.pending.is_some() {
             return Err(DecodeError::Invalid("order of entries").into());
         }
+
         let mut rest = chunk;
         while !rest.is_empty() {
             let record = Record::read(rest)?;
             let (slot, hash) = self.sequence.check(header, &record)?;
             let is_in_span = self.span.after < Some(slot) && slot <= self.span.through;
             let is_exempt = self.exempt.iter().any(|key| KeyRef::from(key) == record.key);
+
+            // If the chunk ends after the head of a record, its value follows in chunks of its own.
             if record.after.is_empty() && record.value_len > 0 {
                 let assembler = if is_exempt { ValueAssembler::trusting() } else { ValueAssembler::new() };
                 let assembler = if self.discards { assembler.discarding() } else { assembler };
@@ -152,6 +155,7 @@ impl<'a> RecordReader<'a> {
                     Some(PendingRecord { head, slot, hash, assembler: is_in_span.then_some(assembler) });
                 break;
             }
+
             let Some((value, after)) = record.after.split_at_checked(record.value_len) else {
                 return Err(
                     DecodeError::UnexpectedEnd { need: record.value_len, have: record.after.len() }.into()
@@ -164,6 +168,7 @@ impl<'a> RecordReader<'a> {
                 add(slot, hash, &record, value);
             }
         }
+
         Ok(())
     }
 
@@ -177,6 +182,7 @@ impl<'a> RecordReader<'a> {
             // This reader starts within a value that the previous one loads.
             return Ok(());
         }
+
         let Some(mut pending) = self.pending.take().filter(|pending| pending.slot == slot) else {
             return Err(DecodeError::Invalid("order of entries").into());
         };
@@ -187,6 +193,7 @@ impl<'a> RecordReader<'a> {
             self.pending = Some(pending);
             return Ok(());
         }
+
         let Some(assembler) = pending.assembler else { return Ok(()) };
         let record = Record::from_validated(&pending.head);
         let len = assembler.bytes();
@@ -204,6 +211,7 @@ impl<'a> RecordReader<'a> {
             }
             _ => return Err(DecodeError::Invalid("type or length of a large value").into()),
         };
+
         add(slot, pending.hash, &record, value);
         Ok(())
     }
@@ -252,7 +260,7 @@ impl<'a> SlotRangeLoader<'a> {
         Ok(self.records.sequence.last.is_some_and(|last| last.slot > self.records.span.through))
     }
 
-    /// Returns the tables, and the entries with a deadline in order of slot and hash.
+    /// Returns the tables, and the entries with an expiry time in order of slot and hash.
     pub(super) fn finish(self) -> (Slots, Vec<ExpiryItem>) {
         (self.slots.finish(), self.deadlines)
     }

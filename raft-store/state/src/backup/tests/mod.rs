@@ -43,7 +43,7 @@ fn restored(keys: Vec<CopiedKey>, wall_ms: u64) -> TtlMap {
 }
 
 /// Returns commands that resolve all transactions. Backups wait for that, because a locked key outlives its
-/// deadline.
+/// expiry time.
 fn resolve_all() -> Vec<Command> {
     (0..3).map(|id| Command::Finish(Finish { id: TxnId(id), commits: id == 0 })).collect()
 }
@@ -127,7 +127,7 @@ proptest! {
         for key in there {
             let (Lookup::Hit(old), new) = (map.get(&key), restored.get(&key)) else { continue };
             let Lookup::Hit(new) = new else { return Err(TestCaseError::fail(format!("{key:?} is missing"))) };
-            // The latest deadline of all is the same at any time.
+            // The latest expiry time of all is the same at any time.
             let left = |deadline: Option<u64>, now_ms: u64| deadline.map(|deadline| (deadline - now_ms).min(1 << 47));
             let mut content = old.content.clone();
             content.shift_field_deadlines(restored.time_ms() as i64 - map.time_ms() as i64);

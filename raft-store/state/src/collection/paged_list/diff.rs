@@ -30,6 +30,7 @@ impl PagedList {
         // The ends of the last block that both lists share.
         let mut old_end = 0;
         let mut new_end = 0;
+
         let mut replace = |removed: Range<usize>, added: Range<usize>| {
             if !removed.is_empty() || !added.is_empty() {
                 changes.push(ListChange {
@@ -39,6 +40,8 @@ impl PagedList {
                 });
             }
         };
+
+        // Compares the items between two shared blocks, and records the ranges that differ.
         let mut close_gap = |mut removed: Range<usize>, mut added: Range<usize>| {
             while !removed.is_empty() && !added.is_empty() {
                 let pairs = old.iter_from(removed.start).zip(self.iter_from(added.start));
@@ -58,6 +61,8 @@ impl PagedList {
             }
             replace(removed, added);
         };
+
+        // Blocks that both lists share are equal, so only the gaps between them are compared.
         if !old.is_empty() {
             let old_blocks: BTreeMap<usize, Range<usize>> = old.blocks(self).into_iter().collect();
             for (address, items) in self.blocks(old) {
@@ -68,6 +73,7 @@ impl PagedList {
                 }
             }
         }
+
         close_gap(old_end..old.len(), new_end..self.len());
         changes
     }

@@ -150,6 +150,7 @@ fn effects(
     if policy == Policy::KeepRef {
         return Ok(effects);
     }
+
     let mut delivered_to_all = StreamId::MAX;
     for group in stream.groups.iter() {
         budget.charge(0)?;
@@ -157,6 +158,7 @@ fn effects(
         if Some(group.id) == acknowledging {
             continue;
         }
+
         let candidates: Vec<StreamId> = if group.pending_len() < ids.len() {
             group.pending_from(StreamId::ZERO).map(|entry| entry.id).collect()
         } else {
@@ -174,6 +176,7 @@ fn effects(
             }
         }
     }
+
     if policy == Policy::Acked {
         effects.kept.extend(ids.iter().copied().filter(|id| *id > delivered_to_all));
     }

@@ -81,12 +81,14 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let Some(requested) = requested.filter(|_| !fields.is_empty() && fields.len().is_multiple_of(2)) else {
         return Err(arity_error("xadd"));
     };
+
     if requested == NewId::Exact(StreamId::ZERO) {
         return Err(redis_error("The ID specified in XADD must be greater than 0-0"));
     }
     if options.must_exist && stream.is_absent {
         return Ok(CollectionReply::Null);
     }
+
     let id = requested.after(stream.last_id, now_ms)?;
     if matches!(options.policy, None | Some(Policy::KeepRef)) {
         stream.add(id, fields);
@@ -99,6 +101,7 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         options.trim(&mut changed, budget)?;
         *stream = changed;
     }
+
     Ok(id_reply(id))
 }
 
@@ -264,6 +267,7 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     let (last, options) = arguments.split_first().ok_or_else(syntax_error)?;
     let (pairs, odd) = options.as_chunks::<2>();
     let last = id(last)?;
+
     let mut added = None;
     let mut deleted = StreamId::ZERO;
     for [option, value] in pairs {
@@ -286,6 +290,7 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     if !odd.is_empty() {
         return Err(syntax_error());
     }
+
     if stream.is_absent {
         return Err(Rejection::Missing);
     }
@@ -298,6 +303,7 @@ fn xsetid(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
+
     stream.last_id = last;
     stream.entries_added = added.unwrap_or(stream.entries_added);
     if deleted != StreamId::ZERO {

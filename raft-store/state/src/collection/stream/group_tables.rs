@@ -282,6 +282,7 @@ impl GroupTables {
                 new_owners.extend(new_owner.map(|owner| (owner, *id)));
             }
         }
+
         old_owners.sort_unstable();
         new_owners.sort_unstable();
         let mut owner_rows = Vec::with_capacity(new_owners.len());
@@ -289,6 +290,7 @@ impl GroupTables {
             let row = [&group.to_bytes()[..], &id.to_bytes(), owner].concat();
             owner_rows.push((self.index_of(Table::Owners, RowKey::owner(group, owner, id)), row));
         }
+
         self.list_mut(Table::Pending).edit(&removed, &added);
         self.list_mut(Table::Owners).edit(&old_owners, &owner_rows);
         removed.len()

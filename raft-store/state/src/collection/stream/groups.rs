@@ -75,6 +75,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
              option to create an empty stream automatically.",
         ));
     }
+
     if is_keyword(subcommand, "destroy") {
         let Some(group) = stream.groups.get(name).map(|group| group.id) else {
             return Ok(CollectionReply::Int(0));
@@ -82,6 +83,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
         stream.groups.destroy(group);
         return Ok(CollectionReply::Int(1));
     }
+
     let last_id = stream.last_id;
     if is_keyword(subcommand, "create") {
         return match rest {
@@ -91,6 +93,7 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
             [] => Err(syntax_error()),
         };
     }
+
     let group = stream.group(name)?.id;
     match rest {
         [last] | [last, _, _] if is_keyword(subcommand, "setid") => {
@@ -165,12 +168,14 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
              specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
         ));
     }
+
     // As in Redis, the largest ID means the same as `>`.
     if from != ">"
         && let Some(start) = id(from)?.next()
     {
         return redeliver(stream, name, consumer, start, count, now_ms, budget);
     }
+
     let first = group.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
     let mut delivered = PendingChanges::new();
     let mut entries = Vec::new();
@@ -186,6 +191,7 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
                 .insert(id, Some(PendingEntry { id, delivered_ms: now_ms, delivery_count: 1, consumer }));
         }
     }
+
     let group = group.id;
     stream.groups.touch_consumer(group, consumer, ConsumerTimes::at(now_ms, !delivered.is_empty()));
     let Some(last) = last else { return Ok(CollectionReply::Null) };
@@ -344,6 +350,7 @@ impl Claims<'_> {
             self.changes.insert(id, None);
             return Ok(None);
         }
+
         let options = &self.options;
         let consumer = self.consumer;
         // An ID may be named twice.
@@ -360,12 +367,14 @@ impl Claims<'_> {
             None if options.is_forced => 1,
             None => return Ok(None),
         };
+
         let delivery_count =
             options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
         let delivered_ms = options.delivered_ms.unwrap_or(self.now_ms);
         // Each pending entry stores the name of its consumer.
         budget.charge(consumer.len())?;
         self.changes.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer }));
+
         if options.only_ids {
             return Ok(Some(id_reply(id)));
         }
@@ -385,6 +394,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let idle = integer_or(idle, "Invalid min-idle-time argument for XAUTOCLAIM")?;
     let idle_ms = u64::try_from(idle).unwrap_or(0);
     let start = parse_id_range(start, b"+")?.0;
+
     let mut count = 100;
     let mut options = ClaimOptions::default();
     let mut rest = rest;
@@ -403,6 +413,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
             _ => return Err(syntax_error()),
         };
     }
+
     let group = stream.group(name)?;
     let mut claims = Claims { consumer, now_ms, idle_ms, options, changes: PendingChanges::new() };
     let mut next = StreamId::ZERO;
@@ -421,6 +432,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         }
         claimed.extend(claims.claim(stream, group, entry.id, budget)?);
     }
+
     let group = group.id;
     claims.commit(stream, group);
     Ok(CollectionReply::list([
@@ -445,12 +457,14 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let count = usize::try_from(integer(count)?).unwrap_or(0);
     let consumer = rest.first();
     let (start, end) = parse_id_range(start, end)?;
+
     let group = stream.group(name)?;
     let idle = |entry: &PendingEntry<'_>| now_ms.saturating_sub(entry.delivered_ms);
     let entries: Box<dyn Iterator<Item = PendingEntry<'_>> + '_> = match consumer {
         Some(consumer) => Box::new(group.pending_of(consumer, start)),
         None => Box::new(group.pending_from(start)),
     };
+
     let mut replies = Vec::new();
     for entry in
         entries.take_while(|entry| entry.id <= end).filter(|entry| idle(entry) >= idle_ms).take(count)
@@ -461,6 +475,7 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         let consumer = CollectionReply::Bytes(Bytes::copy_from_slice(entry.consumer));
         replies.push(CollectionReply::list([id_reply(entry.id), consumer, idle, delivery_count]));
     }
+
     Ok(CollectionReply::List(replies))
 }
 

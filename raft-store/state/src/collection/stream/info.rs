@@ -33,6 +33,7 @@ fn xinfo(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) ->
     if stream.is_absent {
         return Err(Rejection::Missing);
     }
+
     Ok(match arguments {
         [subcommand] if is_keyword(subcommand, "stream") => fields(stream_info(stream, budget)?),
         [subcommand, full] if is_keyword(subcommand, "stream") && is_keyword(full, "full") => {
@@ -152,6 +153,7 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
             let row = [id, consumer, number(entry.delivered_ms), number(entry.delivery_count)];
             pending.push(CollectionReply::list(row));
         }
+
         let consumers =
             group.consumers().map(|(name, times)| full_consumer_info(group, name, times, count, budget));
         groups.push(fields(vec![
@@ -164,6 +166,7 @@ fn full_stream_info(stream: &EntryStream, count: usize, budget: &mut ReplyBudget
             ("consumers", CollectionReply::List(consumers.collect::<Result<_, _>>()?)),
         ]));
     }
+
     let entries = entry_replies(stream.iter_from(0).take(count), budget)?;
     let mut info = counts(stream);
     info.extend([("entries", CollectionReply::List(entries)), ("groups", CollectionReply::List(groups))]);

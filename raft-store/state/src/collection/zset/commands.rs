@@ -117,6 +117,7 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comman
     let score = |(text, member)| Ok((double(text).ok_or(Rejection::NotAFloat)?, member));
     let pairs: Vec<(f64, &Bytes)> =
         pairs.iter().map(|[text, member]| score((text, member))).collect::<Result<_, Rejection>>()?;
+
     let mut added = 0;
     let mut changed = 0;
     let mut last = Ok(None);
@@ -136,6 +137,7 @@ fn zadd(set: &mut SortedSet, arguments: &[Bytes], _: &mut ReplyBudget) -> Comman
             }
         },
     );
+
     Ok(match (options.increment, last?) {
         (true, score) => score.map_or(CollectionReply::Null, CollectionReply::Double),
         (false, _) => CollectionReply::count(if options.count_changed { changed } else { added }),
@@ -412,6 +414,7 @@ impl RangeQuery {
                 _ => return Err(syntax_error()),
             };
         }
+
         // With ranks, Redis ignores a LIMIT whose count is -1.
         if query.by == RangeBy::Rank && query.limit.take().is_some_and(|(_, count)| count != -1) {
             return Err(redis_error(
@@ -421,6 +424,7 @@ impl RangeQuery {
         if query.with_scores && query.by == RangeBy::Lex {
             return Err(redis_error("syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
+
         Ok(query)
     }
 

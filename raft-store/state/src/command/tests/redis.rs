@@ -3,7 +3,7 @@
 use super::*;
 
 impl Fixture {
-    /// Returns the deadline that the next command, 10 ms later, sets for a TTL of `ms`.
+    /// Returns the expiry time that the next command, 10 ms later, sets for a TTL of `ms`.
     fn deadline_in(&self, ms: u64) -> Option<u64> {
         Some(self.0.time_ms() + 10 + ms)
     }

@@ -21,8 +21,8 @@ use super::{EventClass, KeyLocation, KeyRef, KeyView, RecordValue, SlotSet, Slot
 use crate::collection::{Collection, CollectionKind};
 use crate::command::{Command, Content};
 
-/// The earliest field deadline of every unlocked hash that has one. It can be rebuilt, and is not part of a
-/// snapshot.
+/// The earliest field expiry time of every unlocked hash that has one. It can be rebuilt, and is not part of
+/// a snapshot.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldIndex {
     owned: BTreeSet<(u64, Key)>,
@@ -94,7 +94,7 @@ impl FieldIndex {
 }
 
 impl KeyView<'_> {
-    /// Returns the earliest deadline of the fields of a key that are due at `now_ms` or in group time, and
+    /// Returns the earliest expiry time of the fields of a key that are due at `now_ms` or in group time, and
     /// that the next log entries will remove.
     pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
@@ -132,7 +132,7 @@ impl TtlMap {
     }
 
     /// Removes a limited number of due fields after `commands` commands were applied, in the order of each
-    /// hash's earliest deadline and then of the keys.
+    /// hash's earliest expiry time and then of the keys.
     pub(super) fn remove_expired_fields(&mut self, commands: usize) {
         let mut budget = EXPIRED_FIELDS_REMOVED_PER_ENTRY + commands * EXPIRED_FIELDS_REMOVED_PER_COMMAND;
         for _ in 0..EXPIRED_HASHES_PER_ENTRY + commands * EXPIRED_REMOVED_PER_COMMAND {
@@ -150,6 +150,7 @@ impl TtlMap {
         let Some(found) = self.keyspace.find(at) else { return 0 };
         let stamp = found.record.stamp;
         let is_large = found.record.is_large();
+
         // A new version would make an invalidated key visible again.
         if self.invalidations.is_invalidated(&found) {
             self.keyspace.remove_unlocked(at);
@@ -160,6 +161,7 @@ impl TtlMap {
             self.events.emit(key, EventClass::Expired, "expired");
             return 0;
         }
+
         let Some(mut after) = found.collection().map(|collection| collection.into_owned()) else { return 0 };
         self.events.emit(key, EventClass::Collection(CollectionKind::Hash), "hexpired");
         if matches!(&after, Collection::Hash(hash) if hash.count_expired(now_ms) == hash.len()) {
@@ -167,6 +169,7 @@ impl TtlMap {
             self.events.emit(key, EventClass::Generic, "del");
             return 0;
         }
+
         let remove = |collection: &mut Collection| match collection {
             Collection::Hash(hash) => hash.remove_expired(now_ms, max),
             _ => 0,
@@ -182,8 +185,9 @@ impl TtlMap {
             }
             None => remove(&mut after),
         };
-        // The modification time stays, so that a mirror does not take this for a write that outranks those of
-        // clients.
+
+        // The modification time is not changed. Otherwise a mirror would treat the expiry as a newer write,
+        // which would win over the writes of clients.
         let stamp = Stamp { version: self.keyspace.next_version(), ..stamp };
         self.keyspace.put(at, &stamp, &Content::Collection(after), RecordValue::NONE, false);
         count

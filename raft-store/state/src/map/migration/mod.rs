@@ -14,7 +14,8 @@
 //! (`resolve`), which aborts the transaction, and serves the slots again.
 //!
 //! Keys keep their versions, and the destination's counter continues above the source's, so versions that
-//! clients remember stay valid. Deadlines are converted to the destination's group time before they are sent.
+//! clients remember stay valid. Expiry times are converted to the destination's group time before they are
+//! sent.
 
 use std::sync::Arc;
 
@@ -180,8 +181,10 @@ impl IncomingMigration {
         {
             return Err(Rejection::Aborted);
         }
+
         stage_keys(keyspace, keys, locations);
         keyspace.raise_expired_requests(command.expired_requests_until_ms);
+
         // Continue above the source's counter, so that the version of a migrated key never decreases.
         let version_floor = *version;
         mutant!(VersionsGoBack => let version_floor = 0);
@@ -190,6 +193,7 @@ impl IncomingMigration {
         for (slot, version) in removed.iter().filter(|(slot, _)| slots.contains(*slot)) {
             keyspace.record_tombstone(*slot, (*version).min(newest));
         }
+
         self.0 = None;
         keyspace.discard(&copied.without(slots));
         txns.record_acquisition(*id, *from, keyspace);

@@ -82,8 +82,10 @@ impl Model {
                 Some(_) => return Err(Rejection::WrongType),
             });
         }
+
         let result = c.query.evaluate(&sources, &mut ReplyBudget::default())?;
         let reply = CollectionReply::count(result.len());
+
         if !result.is_empty() {
             let deadline = self.default_deadline(&c.to);
             let modified_ms = self.time_ms;
@@ -98,6 +100,7 @@ impl Model {
         } else {
             self.deleted.entry(c.to.clone()).or_default();
         }
+
         Ok(Reply::Collection(reply.encode()))
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::collection::Collection;
 
-/// Returns the fields of an entry that have a deadline, the earliest first.
+/// Returns the fields of an entry that have an expiry time, the earliest first.
 pub(super) fn field_deadlines(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
     let Content::Collection(Collection::Hash(hash)) = &entry.content else { return Vec::new() };
     let mut all: Vec<_> =
@@ -13,7 +13,7 @@ pub(super) fn field_deadlines(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
 }
 
 impl Model {
-    /// Returns the earliest field deadline of a key, unless its fields cannot expire now.
+    /// Returns the earliest field expiry time of a key, unless its fields cannot expire now.
     pub(super) fn field_deadline(&self, key: &Key) -> Option<u64> {
         let (deadline, _) = field_deadlines(self.entries.get(key)?).into_iter().next()?;
         (self.owned.contains(key.slot()) && !self.is_locked(key)).then_some(deadline)

@@ -13,8 +13,10 @@ impl Model {
             }
             check_copied(&SlotSet::all(), std::slice::from_ref(copied))?;
         }
+
         let entries = || c.keys.iter().filter_map(|copied| copied.entry.as_ref());
         self.version = entries().map(|entry| entry.version).fold(self.version, u64::max);
+
         let mut written = 0;
         let mut skipped = 0;
         for copied in &c.keys {
@@ -24,6 +26,7 @@ impl Model {
                 skipped += 1;
                 continue;
             }
+
             let to_group_time = |time_ms: u64| (time_ms + self.time_ms).saturating_sub(self.wall_ms);
             let entry = copied.entry.clone().map(|entry| {
                 let modified_ms = to_group_time(entry.modified_ms).min(self.time_ms);
@@ -43,6 +46,7 @@ impl Model {
                 None => {}
             }
         }
+
         Ok(Reply::Imported { written, skipped })
     }
 }

@@ -43,7 +43,7 @@ impl Model {
         }
     }
 
-    /// Returns the deadline of the lock under a key, if `new` is that same lock.
+    /// Returns the expiry time of the lock under a key, if `new` is that same lock.
     pub(super) fn granted_deadline(&self, key: &Key, new: &Entry) -> Option<u64> {
         let old = self.entries.get(key).filter(|_| key.user_key().starts_with(b"lock:"))?;
         if lock_in(old).ok()? == lock_in(new).ok()? { old.deadline } else { None }

@@ -81,6 +81,7 @@ impl Model {
             self.wall_ms = wall_ms;
         }
         self.purge_aborts();
+
         let mut replies = Vec::new();
         let mut retried = BTreeMap::<&Key, Rejection>::new();
         for command in commands {
@@ -91,6 +92,7 @@ impl Model {
             }
             replies.push(result.unwrap_or_else(Reply::Rejected));
         }
+
         let weight = |command: &Command| match command {
             Command::Txn(txn) | Command::Prepare(Prepare { txn, .. }) => txn.commands.len().max(1),
             Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
@@ -101,6 +103,7 @@ impl Model {
         };
         self.remove_expired(commands.iter().map(weight).sum());
         self.expire_all_fields();
+
         Replies { time_ms: self.time_ms, replies }
     }
 
@@ -176,6 +179,7 @@ impl Model {
         for key in command.keys() {
             self.expire_fields(key);
         }
+
         if let Command::Prepare(c) = command {
             self.check_can_commit(c.id, c.start_ms)?;
             if self.owned.is_empty() {
@@ -188,6 +192,7 @@ impl Model {
         if command.keys().any(|key| !self.owned.contains(key.slot())) {
             return Err(Rejection::NotOwner);
         }
+
         match command {
             Command::Set(c) => self.set(c),
             Command::Delete(c) => self.delete(c),
@@ -391,6 +396,7 @@ impl Model {
             (Expiry::Keep, Some(old)) => old.deadline,
             (Expiry::Default, _) | (Expiry::Keep, None) => self.default_deadline(&c.key),
         };
+
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
         let value = c.value.clone();
         let content = c.content.clone();
@@ -406,7 +412,7 @@ impl Model {
         self.time_ms.saturating_add(ms).min((1 << 48) - 1)
     }
 
-    /// Returns the jittered deadline that the next write of this key gets for a TTL of `ms`.
+    /// Returns the jittered expiry time that the next write of this key gets for a TTL of `ms`.
     fn jittered_deadline(&self, key: &Key, ms: u64) -> u64 {
         match self.ttl_policies.get(&key.namespace()) {
             Some(policy) => {
@@ -416,7 +422,7 @@ impl Model {
         }
     }
 
-    /// Returns the deadline that the next write of this key gets without an explicit TTL.
+    /// Returns the expiry time that the next write of this key gets without an explicit TTL.
     fn default_deadline(&self, key: &Key) -> Option<u64> {
         let policy = self.ttl_policies.get(&key.namespace())?;
         policy.default_ms.or(policy.max_ms).map(|ms| self.jittered_deadline(key, ms))
@@ -497,6 +503,7 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
     let media_len = if let Content::Media(media) = entry.content.base() { 1 + media.len() } else { 0 };
     let tags_len = entry.content.tags().map_or(0, |tags| tags.iter().map(|tag| 1 + tag.len()).sum());
     let tags_len = if tags_len == 0 { 0 } else { 2 + varint(tags_len as u64) + tags_len };
+
     let modified_len = match entry.modified_ms - entry.created_ms {
         0 => 0,
         later => varint(later),
@@ -507,6 +514,7 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
         .map_or(0, |deadline| varint(deadline) + key_len + FIELD_DEADLINE_OVERHEAD_BYTES as usize);
     let numbers_len =
         varint(entry.version) + varint(entry.created_ms) + modified_len + deadline_len + fields_len;
+
     let record_len = 1
         + namespace_len
         + varint(key_len as u64)

@@ -28,6 +28,7 @@ impl Model {
         let mut bytes = before.clone();
         bytes.resize(c.ops.iter().map(FieldOp::needed_len).fold(before.len(), usize::max), 0);
         fits(&bytes, c.len_max)?;
+
         let mut replies = Vec::new();
         let mut is_changed = bytes != before;
         for op in &c.ops {
@@ -39,21 +40,25 @@ impl Model {
                 FieldOp::Set(_, number, overflow) => (i128::from(number.cast_unsigned()), overflow),
                 FieldOp::Add(_, by, overflow) => (was + i128::from(by), overflow),
             };
+
             let lowest: i128 = if is_signed { -(1 << (bits - 1)) } else { 0 };
             let nearest = sum.clamp(lowest, lowest + (1 << bits) - 1);
             if overflow == Overflow::Fail && nearest != sum {
                 replies.push(CollectionReply::Null);
                 continue;
             }
+
             let stored = if overflow == Overflow::Wrap { sum } else { nearest };
             for bit in (0..usize::from(bits)).filter(|bit| ((stored ^ was) >> bit) & 1 == 1) {
                 let at = offset as usize + usize::from(bits) - 1 - bit;
                 bytes[at / 8] ^= 0x80 >> (at % 8);
                 is_changed = true;
             }
+
             let returned = if let FieldOp::Set(..) = op { was } else { op.field().get(&bytes) };
             replies.push(CollectionReply::Int(returned as i64));
         }
+
         if is_changed {
             self.edited(&c.key, old, bytes)?;
         }
@@ -65,6 +70,7 @@ impl Model {
         for key in &c.from {
             values.push(self.entry_and_bytes(key)?.1);
         }
+
         let byte_at = |at: usize| {
             let bytes = values.iter().map(|value| value.get(at).copied().unwrap_or(0));
             match c.operator {
@@ -75,6 +81,7 @@ impl Model {
             }
         };
         let bytes: Vec<u8> = (0..values.iter().map(Vec::len).max().unwrap_or(0)).map(byte_at).collect();
+
         let key = c.to.clone();
         let condition = Condition::None;
         if bytes.is_empty() {

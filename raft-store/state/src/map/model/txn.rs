@@ -77,6 +77,7 @@ impl Model {
         if self.prepared.contains_key(&c.id) {
             return Err(Rejection::Aborted);
         }
+
         let txn = Command::Txn(c.txn.clone());
         let keys: BTreeMap<Key, bool> =
             txn.keys().map(|key| (key.clone(), self.visible(key).is_some())).collect();
@@ -85,6 +86,7 @@ impl Model {
         let changed =
             keys.keys().filter(|key| was_removed(key) || version(self, key) != version(&scratch, key));
         let writes = changed.map(|key| (key.clone(), scratch.entries.get(key).cloned())).collect();
+
         self.version = scratch.version;
         self.prepared.insert(
             c.id,
@@ -103,11 +105,13 @@ impl Model {
         if !c.commits {
             self.drop_staged(|id| id == c.id);
         }
+
         let Some(txn) = self.prepared.remove(&c.id) else { return Ok(Reply::Done) };
         if c.commits && txn.has_participants {
             self.decided.insert(c.id, None);
         }
         self.finish_release(txn.slots, c.commits);
+
         if c.commits && !(txn.writes.is_empty() && txn.deleted.is_empty()) {
             self.version += 1;
             for (key, entry) in txn.writes {
@@ -122,12 +126,14 @@ impl Model {
                 }
             }
         }
+
         let flushed = txn.flushed.iter();
         let unlocked: Vec<&Key> = flushed.filter(|key| !self.is_locked(key)).collect();
         self.version += u64::from(!unlocked.is_empty());
         for key in unlocked {
             self.remove(key);
         }
+
         Ok(Reply::Done)
     }
 

@@ -30,6 +30,7 @@ const DELETE: u8 = 2;
 pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut DetachedValues) {
     let none = GroupTxns::default();
     let GroupTxns { prepared, decided, .. } = txns.shared.as_deref().unwrap_or(&none);
+
     put_varint(out, prepared.len() as u64);
     for (id, txn) in prepared {
         let PreparedTxn {
@@ -43,17 +44,20 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
             slots,
             events: _,
         } = txn;
+
         put_txn_id(out, *id);
         mutant!(SnapshotOmitsQueries => let is_queried = &false);
         put_value(out, &(participants, *is_queried, results));
         put_u64(out, *since_ms);
         put_varint(out, *command_bytes);
+
         put_varint(out, keys.len() as u64);
         for LockedKey { key, is_present, change, is_lock } in keys {
             put_bytes(out, key.as_bytes());
             out.push((u8::from(*is_present) * IS_PRESENT) | (u8::from(*is_lock) * IS_LOCK));
             put_option(out, change.as_ref(), |out, intent| put_intent(out, intent, detached));
         }
+
         put_varint(out, flushed.len() as u64);
         for (namespace, slot) in flushed {
             put_varint(out, (*namespace).into());
@@ -61,6 +65,7 @@ pub(crate) fn put_txns(out: &mut Vec<u8>, txns: &Transactions, detached: &mut De
         }
         put_option(out, slots.as_ref(), put_slot_set);
     }
+
     put_varint(out, decided.len() as u64);
     for (id, decision) in decided {
         put_txn_id(out, *id);

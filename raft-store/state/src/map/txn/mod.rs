@@ -14,7 +14,7 @@
 //! From step 1 to step 2, no other command may modify a locked key or read one that has a write intent. A
 //! locked key does not expire, and a flush removes it only once it is unlocked. All keys therefore stay as
 //! the transaction saw them until it takes effect atomically with its last prepare. Nothing may read a locked
-//! key whose deadline has passed.
+//! key whose expiry time has passed.
 //!
 //! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared
 //! records an abort, so a late `prepare` is rejected. The abort record is kept for
@@ -315,6 +315,7 @@ impl TtlMap {
         if self.txns.is_prepared(prepare.id) {
             return Err(Rejection::Aborted);
         }
+
         // Keys that are only read are locked too. Otherwise they could change before the commit, and the
         // transaction would not be serializable.
         let keys = intents.take_keys(self);
@@ -327,16 +328,19 @@ impl TtlMap {
             events: intents.scratch.events().take(),
             ..PreparedTxn::default()
         };
+
         let prepared_bytes = self.txns.shared.as_ref().map_or(0, |txns| txns.prepared_bytes);
-        // A transaction that exceeds the limit is prepared alone.
+        // A transaction that alone exceeds the limit is accepted, but only while no other one is prepared.
         if prepared_bytes > 0 && txn.bytes() + prepared_bytes > TXN_PREPARED_BYTES_MAX {
             return Err(Rejection::Locked);
         }
+
         // Reserve the versions of the intents, because the reply reports them.
         self.keyspace.skip_to_version(intents.scratch.version());
         mutant!(SeePrepared => for locked in &txn.keys {
             locked.clone().commit(&mut self.keyspace);
         });
+
         for key in self.txns.make_mut().lock(prepare.id, txn) {
             self.keyspace.suspend_expiry(&key);
         }
@@ -392,15 +396,18 @@ impl Transactions {
         events: &mut KeyEvents,
     ) -> Option<SlotSet> {
         let (txn, unlocked) = Arc::make_mut(self.shared.as_mut()?).unlock(id)?;
-        // Without the record, a participant that has yet to finish would conclude that this one never
-        // prepared.
+
+        // Record the commit. Without that record, a participant that has yet to finish would conclude that
+        // this group never prepared the transaction.
         if commits && txn.slots.is_none() && !txn.participants.is_empty() {
             self.insert_commit(id, txn.participants.clone(), keyspace.time_ms());
         }
         self.tidy();
+
         for key in &unlocked {
             keyspace.resume_expiry(key);
         }
+
         let flushed: Vec<&Key> = unlocked.iter().filter(|key| txn.has_flushed(key)).collect();
         if commits && txn.keys.iter().any(|locked| locked.change.is_some()) {
             // Reads may have seen the old entries at the current revision, so the commit needs a new one.
@@ -411,12 +418,14 @@ impl Transactions {
                 locked.commit(keyspace);
             }
         }
+
         if !flushed.is_empty() {
             keyspace.next_version();
         }
         for key in flushed {
             keyspace.remove_unlocked(KeyLocation::of(key));
         }
+
         if commits {
             events.extend(txn.events);
         }

@@ -64,7 +64,7 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.put_entry(KeyLocation::of(key), entry.clone(), false);
 }
 
-/// Converts the field deadlines of a hash that was read at `read_ms` to a dry run's clock. No field is due
+/// Converts the field expiry times of a hash that was read at `read_ms` to a dry run's clock. No field is due
 /// afterwards, because the commit is valid only if none has expired.
 fn convert_field_deadlines(content: &mut Content, read_ms: u64, now_ms: u64) {
     if let Some(first) = content.field_deadline() {
@@ -113,7 +113,8 @@ pub struct DryRun {
     charged: BTreeMap<Key, Charges>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
-    /// The group time at which each key was read that has, or may have, a deadline of its own or of a field.
+    /// The group time at which each key was read that has, or may have, an expiry time of its own or of a
+    /// field.
     read_ms: BTreeMap<Key, u64>,
     /// The Unix times that commands have given as expiries. The commit passes these on instead of TTLs.
     unix_deadlines: BTreeSet<u64>,
@@ -220,7 +221,7 @@ impl DryRun {
         self.read.insert(key.clone(), entry);
     }
 
-    /// Returns by how many ms the deadlines of a key were moved when it was added, if it has any and is
+    /// Returns by how many ms the expiry times of a key were moved when it was added, if it has any and is
     /// unchanged since.
     pub fn deadline_shift_ms(&self, key: &Key) -> Option<i64> {
         let read_ms = self.read_ms.get(key)?;
@@ -231,7 +232,7 @@ impl DryRun {
     }
 
     /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read.
-    /// Commands may delete it, overwrite it or change its deadline. A collection command is only recorded:
+    /// Commands may delete it, overwrite it or change its expiry time. A collection command is only recorded:
     /// the caller must find its reply.
     pub fn is_omitted(&self, key: &Key) -> bool {
         self.omitted.contains(key)
@@ -269,21 +270,25 @@ impl DryRun {
                           idempotency key; send this command on its own";
             return Reply::Rejected(Rejection::InvalidArgument(reason.into()));
         }
+
         if let Command::OnCollection(on) = command
             && self.is_omitted(&on.key)
         {
             self.executed.push(command.clone());
             return Reply::Done;
         }
+
         self.unix_deadlines.extend(command.nested().chain([command]).filter_map(unix_deadline));
         self.map.budget = ReplyBudget::without_work_limit();
         self.first_events = [self.first_events[1], self.map.events.recorded().len()];
         let version_before = self.map.version();
         let reply = command.apply(None, &mut self.map);
+
         // A search that finds nothing, as in `LREM`, need not be repeated by the replicas.
         if matches!(command, Command::OnCollection(_)) && self.map.version() == version_before {
             return reply;
         }
+
         // `RESTORE` may write fields that are already due, and reads do not remove those.
         self.map.expire_fields_of(command);
         for key in command.keys() {
@@ -295,6 +300,7 @@ impl DryRun {
                 self.created.insert(key.clone());
             }
         }
+
         let reply_bytes = self.map.budget.used_bytes();
         let work_bytes = self.map.budget.work_bytes();
         if reply_bytes > 0 || work_bytes > 0 {
@@ -303,6 +309,7 @@ impl DryRun {
                 *charged = charged.plus(Charges { reply_bytes, work_bytes });
             }
         }
+
         self.record(command, &reply);
         reply
     }
@@ -315,6 +322,7 @@ impl DryRun {
         if let Some(key) = command.overwritten_key() {
             self.omitted.remove(key);
         }
+
         match command {
             // An element move is recorded as its steps, so that each command has one key.
             Command::MoveElement(moved) => {
@@ -400,8 +408,8 @@ impl DryRun {
         self.executed = commands;
     }
 
-    /// Returns the keys that were hashes with field deadlines when they were read. Omitted ones are not among
-    /// them.
+    /// Returns the keys that were hashes with field expiry times when they were read. Omitted ones are not
+    /// among them.
     pub fn expiring_hashes(&self) -> impl Iterator<Item = &Key> {
         let has_deadlines = |entry: &Entry| entry.content.field_deadline().is_some();
         self.read
@@ -437,21 +445,25 @@ impl DryRun {
     pub fn commands_within(&self, share_group: impl Fn(&Key, &Key) -> bool) -> Vec<Command> {
         let mut commands = Vec::new();
         let done = self.commands_by_key();
+
         // The commands had a budget each, but share one when replayed as a transaction. A rejection there
         // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
         // An omitted collection cannot be written in full, so its commands get their share first.
         let _ = budget.charge_growth(self.added_omitted().count() * DRY_RUN_REPLY_BYTES_MAX);
+
         let renamed = self.renamed_keys(share_group, &mut budget);
         if !renamed.is_empty() {
             let is_replayed = |command: &&Command| command.written_keys().any(|key| renamed.contains(key));
             commands.extend(self.executed.iter().filter(is_replayed).cloned());
         }
+
         for (key, before) in self.read.iter().filter(|(key, _)| !renamed.contains(*key)) {
             if self.is_omitted(key) {
                 commands.extend(done.get(key).into_iter().flatten().flatten().copied().cloned());
                 continue;
             }
+
             let Some(change) = self.change(key.clone(), before.as_ref()) else {
                 if self.created.contains(key) {
                     commands.extend(create_and_delete(key));
@@ -463,6 +475,7 @@ impl DryRun {
                 }
                 continue;
             };
+
             if let Some(lock) = self.lock(key) {
                 if before.is_some() {
                     commands.push(Command::Delete(Delete { key: key.clone(), condition: Condition::None }));
@@ -470,6 +483,7 @@ impl DryRun {
                 commands.push(lock);
                 continue;
             }
+
             let charged = self.charged.get(key).copied().unwrap_or_default();
             match done.get(key) {
                 Some(Some(done))
@@ -481,6 +495,7 @@ impl DryRun {
                 _ => commands.push(change),
             }
         }
+
         self.map.events.carry_with(&mut commands, &self.omitted);
         commands
     }
@@ -527,7 +542,7 @@ impl DryRun {
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
-    /// Returns the expiry that gives a key this deadline in its group.
+    /// Returns the expiry that gives a key this expiry time in its group.
     fn expiry_of(&self, deadline: u64) -> Expiry {
         if self.unix_deadlines.contains(&deadline) {
             Expiry::AtMs(deadline)
@@ -546,17 +561,20 @@ impl DryRun {
         let Some(Entry { value, mut content, deadline, .. }) = after else {
             return Some(Command::Delete(Delete { key, condition }));
         };
-        // An unchanged deadline must not shift by the delay until the command is applied. Otherwise a counter
-        // that is updated constantly would never expire.
+
+        // An unchanged expiry time must not shift by the delay until the command is applied. Otherwise a
+        // counter that is updated constantly would never expire.
         let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
-        // An unchanged value need not be sent.
-        // Comparing a large collection would take longer than replaying its commands.
+
+        // If only the expiry time has changed, the value need not be sent. A large collection counts as
+        // changed, because comparing it would take longer than replaying its commands.
         let is_value = |before: &Entry| {
             let is_large = matches!(before.content, Content::Collection(_))
                 && before.len > SMALL_COLLECTION_BYTES_MAX as u64;
             !is_large && before.value == value && before.content == content
         };
         let is_same = !has_same_deadline && before.is_some_and(is_value);
+
         content.shift_field_deadlines(-self.time_ms().cast_signed());
         Some(match deadline.map_or(Expiry::Never, |deadline| self.expiry_of(deadline)) {
             Expiry::AfterMs(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
@@ -631,8 +649,8 @@ fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
     matches!(result, Command::Set(_)) && weight * bytes < result.bytes()
 }
 
-/// Returns whether writing a result would shift field deadlines by the delay until it is applied. The fields
-/// of a hash that is updated constantly would then never expire.
+/// Returns whether writing a result would shift field expiry times by the delay until it is applied. The
+/// fields of a hash that is updated constantly would then never expire.
 fn moves_field_deadlines(result: &Command) -> bool {
     matches!(result, Command::Set(set) if set.content.field_deadline().is_some())
 }

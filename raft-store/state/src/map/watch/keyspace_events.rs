@@ -186,11 +186,13 @@ impl KeyEvents {
             Command::PfMerge(merge) => self.emit(&merge.to, EventClass::String, "pfadd"),
             Command::Incr(incr) => self.emit(&incr.key, EventClass::String, "incrby"),
             Command::IncrFloat(incr) => self.emit(&incr.key, EventClass::String, "incrbyfloat"),
+
             Command::Delete(delete) => self.emit(&delete.key, generic, "del"),
             Command::Expire(expire) => self.emit_or_del(&expire.key, "expire", keys),
             Command::ExpireAt(expire) => self.emit_or_del(&expire.key, "expire", keys),
             Command::Touch(touch) => self.emit_or_del(&touch.key, "expire", keys),
             Command::Persist(persist) => self.emit(&persist.key, generic, "persist"),
+
             // Only `MOVE` renames a key into another namespace.
             Command::Rename(rename) if rename.from.namespace() != rename.to.namespace() => {
                 self.emit(&rename.from, generic, "move_from");
@@ -201,6 +203,7 @@ impl KeyEvents {
                 self.emit(&rename.to, generic, "rename_to");
             }
             Command::Copy(copy) => self.emit(&copy.to, generic, "copy_to"),
+
             Command::Store(store) if keys.visible(KeyLocation::of(&store.to)).is_some() => {
                 self.emit(&store.to, EventClass::Collection(store.query.kind()), store.query.name());
             }
@@ -214,6 +217,7 @@ impl KeyEvents {
                     self.emit(&on.key, generic, "del");
                 }
             }
+
             // The other commands affect the group itself, or consist of nested commands.
             _ => {}
         }

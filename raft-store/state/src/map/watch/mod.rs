@@ -79,7 +79,7 @@ pub struct ChangeRecord {
 /// The kind of a change in the change feed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
-    /// A key was given another value or deadline.
+    /// A key was given another value or expiry time.
     Put(Key),
     /// A key was removed.
     Removed(Key, RemovalCause),
