@@ -93,7 +93,8 @@ impl EndRecord {
         }
 
         match disk.rename(&self.name(), &new.name()) {
-            // The file was deleted while the log was open. The next start would be refused without it.
+            // The file was deleted while the log was open. Create it again, because the next start would be
+            // refused without it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => new.create(disk)?,
             renamed => renamed?,
         }

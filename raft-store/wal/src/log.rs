@@ -290,6 +290,7 @@ impl SharedLog {
             0 => None,
             _ => Some(shared.space.acquire_many(permits).await.map_err(|_| closed())?),
         };
+
         let done = Callback::new(done);
         let enqueued_ns = (shared.options.clock)();
         let is_first = {
@@ -297,16 +298,19 @@ impl SharedLog {
             memory.enqueue(LogOperation { change, done, charged, number: 0, enqueued_ns })?;
             memory.queue.len() == 1
         };
+
         // Forget the queue permits so that they stay taken. Completing the operation adds them back.
         if let Some(permit) = permit {
             permit.forget();
         }
+
         if is_first && self.inner.has_thread {
             // Group commit: let other ready groups enqueue their appends first, so that they share the
             // wake-up and the sync.
             let _wake = WakeWriter(shared);
             yield_to_ready_tasks().await;
         }
+
         Ok(())
     }
 

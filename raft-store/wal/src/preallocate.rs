@@ -156,13 +156,14 @@ impl Preallocator {
         state.disk_full_reason = None;
         state.failure = None;
         self.at_limit.store(matches!(result, Ok(None)), Ordering::Release);
+
         match result {
             Ok(None) => {}
             Ok(Some(file)) => {
                 state.ready = Some(file);
                 state.may_overdraw = false;
-                // The segment may receive new data before the limits are set again, and a snapshot needs half
-                // as much more.
+                // Increase the disk space that is kept free. The new segment may fill with data before the
+                // limits are set again, and a snapshot of that data needs one and a half times its size.
                 if state.limits.kept_free_bytes > 0 {
                     state.limits.kept_free_bytes += bytes + bytes / 2;
                 }
@@ -187,6 +188,7 @@ impl Preallocator {
                 state.failure = Some(LogFailure::new(&error));
             }
         }
+
         self.full.store(state.disk_full_reason.is_some(), Ordering::Release);
     }
 }

@@ -170,6 +170,7 @@ impl LogBatch {
             }
             Effect::Checkpoint => out.push(CHECKPOINT),
         }
+
         self.effects.push(effect);
     }
 }
@@ -199,6 +200,7 @@ pub(crate) fn for_each_effect(
 ) -> Result<(), DecodeError> {
     let end = offset + records.len() as u64;
     let mut input = FieldReader(records);
+
     while !input.0.is_empty() {
         let start = end - input.0.len() as u64;
         each(match input.u8()? {
@@ -225,6 +227,7 @@ pub(crate) fn for_each_effect(
             kind => return Err(unknown_kind(kind)),
         });
     }
+
     Ok(())
 }
 

@@ -251,6 +251,7 @@ impl SegmentScan {
         records: &[u8],
     ) -> Result<(), WalError> {
         let segment = segment_id.segment;
+
         // A torn write is always the last write, so a valid batch after an invalid one means corruption.
         if let Some((segment, at)) = self.broken {
             return Err(self.corruption_at(
@@ -276,6 +277,7 @@ impl SegmentScan {
                 sequence numbers of the log's write batches have a gap",
             ));
         }
+
         let index = &mut self.index;
         let apply = |effect| {
             if mutant!(ForgetVote) && matches!(effect, Effect::Vote { .. }) {
@@ -286,6 +288,7 @@ impl SegmentScan {
         for_each_effect(segment, (at + frame.records) as u64, records, apply).map_err(|error| {
             corrupt(segment, at, format!("invalid record in a batch with a valid checksum: {error}"))
         })?;
+
         self.next_batch = frame.batch + 1;
         self.newest = self.newest.max(frame.batch);
         self.segment_id = segment_id;
@@ -305,6 +308,7 @@ impl SegmentScan {
             .map_or(0, |head| head.batch_bytes());
         let records = window.at(at, broken.max(READ_BYTES))?.get(BATCH_HEADER_BYTES..).unwrap_or_default();
         self.groups.insert(segment_id.segment, groups_in(records));
+
         let mut from = at;
         loop {
             let bytes = window.at(from, BATCH_HEADER_BYTES)?;
@@ -313,6 +317,7 @@ impl SegmentScan {
                 from += last / frame::ALIGN * frame::ALIGN + frame::ALIGN;
                 continue;
             };
+
             // A header right at the end of the log may be a torn write. A later one is harmless only if it
             // was written after a deferred sync; otherwise it proves that the invalid batch had been durable.
             if from + distance == at {
@@ -327,6 +332,7 @@ impl SegmentScan {
                     "invalid batch followed by a later batch, so it is not a torn final write",
                 ));
             }
+
             self.broken.get_or_insert((segment_id.segment, at));
             from += distance + frame::ALIGN;
         }

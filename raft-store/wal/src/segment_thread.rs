@@ -198,6 +198,7 @@ impl BackgroundWorker {
             self.pool.limits.kept_free_bytes = 0;
         }
         drop(state);
+
         match job {
             Job::Retire(retired) => self.retire(retired),
             Job::DiscardUnused { next, is_prepared } => {

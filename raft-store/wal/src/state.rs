@@ -1,5 +1,5 @@
-//! The WAL's in-memory state, behind one lock: the entries visible to callers, the on-disk index, and the
-//! write queue.
+//! The in-memory state of the write-ahead log (WAL), behind one lock. It consists of the entries that callers
+//! can read, the index of the records on disk, and the queue of operations for the writer.
 //!
 //! A change becomes visible and is enqueued in one step, so the queue order is the order that callers
 //! observed. Nothing here performs I/O.
@@ -32,13 +32,13 @@ pub(crate) fn closed() -> io::Error {
 #[derive(Default)]
 pub(crate) struct WalState {
     pub(crate) view: View,
-    /// Replaces the size of the cache in the options.
+    /// The cache size that was set at run time, if any. It overrides `WalOptions::cache_bytes`.
     pub(crate) cache_bytes: Option<u64>,
     pub(crate) index: Index,
     pub(crate) boot: Boot,
     /// The open segments, oldest first.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
-    /// The size of each of them, in bytes.
+    /// The size of each open segment, in bytes.
     file_sizes: BTreeMap<u64, u64>,
     /// Whether the writer should begin to replace all segments.
     pub(crate) shrink_requested: bool,
@@ -49,15 +49,15 @@ pub(crate) struct WalState {
     pub(crate) failure: Option<LogFailure>,
     /// Whether the log is closing. It accepts no new operations, but still writes those that wait.
     pub(crate) closing: bool,
-    /// The number of the last operation enqueued. `durable` is the number up to which all operations are
-    /// durable.
+    /// The sequence number of the last operation that was enqueued. The next field, `durable`, is the number
+    /// up to which all operations are durable.
     pub(crate) enqueued: u64,
     durable: u64,
     /// The operations that are waiting for disk space. All of them precede those in the queue.
     pub(crate) waiting: StalledQueue,
     /// Whether the writer should check again for free space.
     pub(crate) retry: bool,
-    /// Why operations were still unwritten when the log closed.
+    /// The reason why some operations were still unwritten when the log closed, if any were.
     pub(crate) unwritten: Option<String>,
 }
 
@@ -125,8 +125,8 @@ impl WalState {
         Ok(())
     }
 
-    /// Returns the first entries of `start..end`. They take up to `bytes_max` bytes in all, but at least one
-    /// is returned if there is any.
+    /// Returns the locations of the first entries of a group with indexes in `start..end`. The entries take
+    /// up to `bytes_max` bytes in all, but at least one is returned if there is any.
     pub(crate) fn find(
         &self,
         group: GroupId,
@@ -138,6 +138,7 @@ impl WalState {
         let Some(view) = self.view.groups.get(&group) else { return Ok(Vec::new()) };
         let stored = view.stored(start, end).map(|index| self.stored(group, index));
         let cached = view.cached(start, end).map(|cached| Ok(EntryLocation::Cached(cached.entry.clone())));
+
         let mut locations = Vec::new();
         let mut bytes = 0;
         for next in stored.chain(cached) {
@@ -169,12 +170,15 @@ impl WalState {
         (view.and_then(|view| view.purged), view.and_then(|view| view.last(self.entries(group))))
     }
 
-    /// Returns the record at a position, to be read without the lock.
+    /// Returns the location of an entry on disk, or `None` if its segment is no longer open. The location
+    /// includes the file, so that the caller can read the entry after releasing the lock.
     pub(crate) fn locate(&self, group: GroupId, id: EntryId, at: LogPosition) -> Option<EntryLocation> {
         self.files.get(&at.segment).map(|file| EntryLocation::Stored { group, id, at, file: file.clone() })
     }
 
-    /// Takes the commit records that have not been written yet, for the groups that append in `operations`.
+    /// Takes the commit indexes that have not been written yet, for the groups that append in `operations`,
+    /// and returns them as records. A commit index is thus saved with its group's next append, and needs no
+    /// write of its own.
     pub(crate) fn take_commits(&mut self, operations: &VecDeque<LogOperation>) -> Vec<Effect> {
         let appending = operations.iter().filter_map(|operation| match operation.change {
             LogChange::Append { group, .. } => Some(group),
@@ -187,40 +191,44 @@ impl WalState {
         taken.collect()
     }
 
-    /// Takes the commit records that have not been written yet, of all groups.
+    /// Takes the commit indexes of all groups that have not been written yet, and returns them as records.
     pub(crate) fn take_all_commits(&mut self) -> impl Iterator<Item = Effect> {
         let views = self.view.groups.iter_mut();
         views.filter_map(|(&group, view)| Some(Effect::Committed { group, id: view.committed.take()? }))
     }
 
-    /// Returns whether the sync may be deferred: every operation is a deferred append of a group that already
-    /// has a durable marker for this boot.
+    /// Returns whether `operations` may complete before they are synced. Each must be an append that allows a
+    /// deferred sync, and its group must already have a durable marker for this boot. After a power loss,
+    /// that marker shows that the group may have lost entries (see the module `deferred_sync`).
     pub(crate) fn may_defer(&self, operations: &VecDeque<LogOperation>) -> bool {
         let is_marked = |group| self.index.deferring().get(group) == Some(self.boot);
         operations.iter().all(|operation| operation.change.deferring_group().is_some_and(is_marked))
     }
 
-    /// Returns the deferred-sync markers that these operations need. A group that may have lost entries keeps
-    /// its old marker.
+    /// Returns the records that add a deferred-sync marker for each group that defers a sync in `operations`
+    /// and has no marker yet. A marker from an earlier boot is not replaced, because it shows that its group
+    /// may have lost entries.
     pub(crate) fn new_markers(&self, operations: &VecDeque<LogOperation>) -> impl Iterator<Item = Effect> {
         let groups = operations.iter().filter_map(|operation| operation.change.deferring_group());
         let unmarked = groups.filter(|group| self.index.deferring().get(*group).is_none());
         unmarked.map(|group| Effect::Defers { group, boot: Some(self.boot) })
     }
 
-    /// Returns the records that clear the deferred-sync markers of this boot. Valid only after a full sync.
+    /// Returns the records that clear the deferred-sync markers of this boot. The caller may write them only
+    /// after everything has been synced, because the markers stand for entries that a power loss could drop.
     pub(crate) fn markers_after_sync(&self) -> impl ExactSizeIterator<Item = Effect> {
         self.index.deferring().records_after_sync(self.boot)
     }
 
-    /// Applies the effects of a durable batch. If `upto` is given, all operations up to that number are
-    /// durable. Returns the oldest segments that are no longer needed, never including the active segment
-    /// `head`.
+    /// Updates the index with the records of a batch that has been written. If `upto` is given, all
+    /// operations up to that number are durable. Removes and returns the oldest segments that are no longer
+    /// needed, never including the active segment `head`.
     pub(crate) fn apply_batch(&mut self, upto: Option<u64>, effects: Vec<Effect>, head: u64) -> Vec<Retired> {
         self.durable = upto.unwrap_or(self.durable);
         for effect in effects {
             self.index.apply(effect);
         }
+
         // Remove segments strictly oldest first. If a truncation record were removed before the entries it
         // truncates, they would reappear after a restart.
         let index = &self.index;
@@ -240,7 +248,8 @@ impl WalState {
         self.view.evict(CacheLimits { bytes_max, ..limits }, self.durable)
     }
 
-    /// Returns whether the writer has work: new operations, or stalled ones to retry.
+    /// Returns whether the writer has work: new operations, or a request to retry those that wait for disk
+    /// space.
     pub(crate) fn has_work(&self) -> bool {
         !self.queue.is_empty() || (!self.waiting.is_empty() && self.retry)
     }
@@ -261,7 +270,8 @@ impl WalState {
     }
 }
 
-/// The results of a flush's operations. Their callbacks run after all locks are released.
+/// The results of the operations that the writer has processed in one flush. They are collected here so that
+/// their callbacks can run after all locks are released.
 #[derive(Default)]
 pub(crate) struct Completions {
     pub(crate) charged: usize,

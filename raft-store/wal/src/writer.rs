@@ -108,8 +108,9 @@ impl Writer {
         match self.write(memory, &mut operations) {
             Ok(()) => {
                 let mut completions = Completions::new(operations, None);
-                // A group that waits for queue capacity could not take the snapshot that ends the shortage.
-                // Raft limits the entries that are in flight.
+                // While the disk is full, release the queue capacity of the waiting operations. A group that
+                // waits for capacity could not take the snapshot that frees disk space. The waiting
+                // operations remain bounded, because Raft limits the entries that are in flight.
                 if self.stalled && self.source.is_full() {
                     completions.charged += memory.lock().waiting.take_charge();
                 }
@@ -176,10 +177,12 @@ impl Writer {
     /// Writes the operations that fit and leaves them in `operations`. The rest wait for disk space.
     fn write(&mut self, memory: &Mutex<WalState>, operations: &mut VecDeque<LogOperation>) -> io::Result<()> {
         self.leave_obsolete_segment(memory)?;
+
         let (moved, cursor) = self.entries_to_relocate(memory)?;
         let moved_bytes: usize = moved.iter().map(|(_, entry)| entry.stored_bytes()).sum();
         let waiting_bytes = memory.lock().waiting.bytes();
         self.stalled = !self.ensure_space(moved_bytes + waiting_bytes + stored_bytes(operations), memory)?;
+
         let new = std::mem::take(operations);
         if self.stalled {
             let free_bytes = self.active.remaining_after(self.batch_bytes(0, memory));
@@ -187,10 +190,13 @@ impl Writer {
             if !operations.is_empty() {
                 self.write_batch(memory, &[], operations, None)?;
             }
-            // A full disk may have prevented the update that releases these segments.
+
+            // Obsolete segments are released only after the end record has been updated. A full disk may have
+            // prevented that update, so try it again.
             if !self.retired.is_empty() {
                 self.record_end(memory)?;
             }
+
             if memory.lock().waiting.is_urgent() {
                 self.source.overdraw();
             }
