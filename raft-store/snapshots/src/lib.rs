@@ -10,8 +10,9 @@
 //!   snapshots are unaffected.
 //! - Memory usage is bounded regardless of snapshot size.
 //!
-//! The databases are called volumes. A volume is append-only, and is deleted when its snapshot is neither
-//! current nor in use. No database lives long, so any problem in one is temporary.
+//! In this crate, a *volume* is one of these sled databases, and never a disk. A volume is append-only, and
+//! is deleted when its snapshot is neither current nor in use. No database lives long, so any problem in one
+//! is temporary.
 //!
 //! Chunks are opaque bytes: the store knows neither their format nor openraft.
 //!
@@ -78,7 +79,7 @@ struct SnapshotRecord {
     meta: SnapshotMetadata,
 }
 
-/// The last change of a group's current snapshot, and the volume that recorded it.
+/// The last change of a group's current snapshot, and the sled database that recorded it.
 #[derive(Debug, Clone)]
 struct CurrentSnapshot {
     order: u64,
@@ -116,8 +117,8 @@ impl fmt::Debug for SnapshotStore {
 }
 
 impl SnapshotStore {
-    /// Opens the store in the directory `path`, creating it if necessary. A volume with corrupt database
-    /// files is quarantined and logged; its groups must then get their snapshots from peers.
+    /// Opens the store in the directory `path`, creating it if necessary. A sled database with corrupt files
+    /// is quarantined and logged; its groups must then get their snapshots from peers.
     ///
     /// # Errors
     ///
@@ -149,6 +150,7 @@ impl SnapshotStore {
     fn open_at(backend: Box<dyn VolumeBackend>, limits: SnapshotLimits) -> Result<Self> {
         let disk = Arc::new(SnapshotDisk::new(backend, limits));
         let mut state = StoreState::default();
+
         for number in disk.backend.volumes()? {
             let volume = Volume::new(number, disk.clone());
             match volume.changes() {
@@ -169,6 +171,7 @@ impl SnapshotStore {
                 Err(error) => return Err(error),
             }
         }
+
         let last = state.current.values().map(|current| current.order).max().unwrap_or(0);
         let next = AtomicU64::new(last + 1);
         let changing = Mutex::default();
@@ -300,13 +303,13 @@ impl SnapshotStore {
         Ok(was_there)
     }
 
-    /// Removes obsolete volumes and closes idle ones. `begin`, `commit` and `remove` also do this. A volume
-    /// that cannot be removed is retried by the next sweep.
+    /// Removes obsolete sled databases and closes idle ones. `begin`, `commit` and `remove` also do this. A
+    /// database that cannot be removed is retried by the next sweep.
     ///
     /// # Errors
     ///
-    /// If the files of a volume cannot be removed, or an idle volume cannot be closed. The sweep stops at
-    /// that volume.
+    /// If the files of a database cannot be removed, or an idle one cannot be closed. The sweep stops at that
+    /// database.
     pub fn sweep(&self) -> Result<()> {
         let _changing = self.0.change_lock.lock();
         loop {
@@ -419,7 +422,8 @@ impl StoreShared {
         Ok(true)
     }
 
-    /// The record goes to the same volume as its chunks, so that both exist or neither does.
+    /// Durably records a change of the group's current snapshot. The record goes to the same sled database as
+    /// the snapshot's chunks, so that both exist or neither does.
     fn change(&self, group: GroupId, record: Option<&Arc<SnapshotRecord>>, volume: &Volume) -> Result<()> {
         let order = self.next_sequence();
         volume.record(&StoreChange { order, group, record: record.map(|record| (**record).clone()) })?;

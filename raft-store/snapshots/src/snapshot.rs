@@ -123,7 +123,7 @@ impl SnapshotWriter {
 pub struct StoredSnapshot {
     pub(crate) store: SnapshotStore,
     pub(crate) record: Arc<SnapshotRecord>,
-    /// The volume with the chunks; `None` if there are no chunks.
+    /// The sled database with the chunks; `None` if there are no chunks.
     pub(crate) volume: Option<Arc<Volume>>,
 }
 
@@ -222,8 +222,8 @@ impl StoredSnapshot {
         self.store.0.state.lock().corrupt.insert(self.id());
     }
 
-    /// Signals that the caller has finished reading for now. Closes the volume if no other handle uses it,
-    /// which blocks on the disk.
+    /// Signals that the caller has finished reading for now. Closes the sled database if no other handle uses
+    /// it, which blocks on the disk.
     pub fn close_if_unused(&self) {
         let Some(volume) = self.volume.as_ref().filter(|volume| Arc::strong_count(volume) == 2) else {
             return;

@@ -147,7 +147,8 @@ fn is_intact(backend: &TestBackend, contents: &[&[u8]]) -> bool {
     right
 }
 
-/// Each round corrupts two of three volumes. Both are quarantined, replacing those of the previous round.
+/// Each iteration corrupts two of three volumes. Both are quarantined, replacing those of the previous
+/// iteration.
 #[test]
 fn only_corrupt_volumes_are_quarantined() {
     let backend = TestBackend::dir();
