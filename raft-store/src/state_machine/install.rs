@@ -41,6 +41,7 @@ pub(super) async fn commit(
             };
             commit_guard.run_if_open(group, || store.commit(&own))
         };
+
         match blocking(move || Ok(commit())).await? {
             Ok(true) => break,
             Ok(false) => return Err(io::Error::other("the group already has a newer snapshot")),
@@ -55,6 +56,7 @@ pub(super) async fn commit(
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(())
 }
 

@@ -238,6 +238,7 @@ impl GroupStateMachine {
         map.events().enable(self.observer.wants_events());
         map.change_feed().enable(self.observer.wants_changes());
         let moved_slots = map.is_migrating();
+
         let mut read_keys = self.observer.wants_reads(&log_id).then(Vec::new);
         let mut checks = Vec::new();
         let replies = catch_apply_panic(self.group, |tracker| {
@@ -250,12 +251,14 @@ impl GroupStateMachine {
                 }
             })
         })?;
+
         if let Some(keys) = &read_keys {
             self.observer.on_reads(&log_id, keys, &map);
         }
         for id in checks {
             self.observer.on_verify(&log_id, id, &map);
         }
+
         let dropped = map.take_dropped();
         let events = map.events().take();
         if replies.is_ok() {
@@ -264,9 +267,11 @@ impl GroupStateMachine {
             self.publish(log_id, &map);
         }
         drop(map);
+
         if !events.is_empty() {
             self.observer.on_key_events(&log_id, events);
         }
+
         // Freeing millions of entries or elements takes a while, so no task waits for it.
         match dropped {
             Some(mut dropped) if dropped.has_slots() => quorate_primitives::blocking::spawn(move || {
@@ -277,6 +282,7 @@ impl GroupStateMachine {
             Some(values) => quorate_primitives::blocking::free(values),
             None => {}
         }
+
         replies.map_err(|error| self.corrupt(format_args!("entry {log_id} does not decode: {error}")))
     }
 
@@ -292,13 +298,15 @@ impl GroupStateMachine {
     /// Estimates the size of the next snapshot from the last one, or else from the map's memory usage.
     fn snapshot_bytes(&self) -> u64 {
         let map_bytes = self.map.read().stats().bytes;
-        // The map may have shrunk, and the snapshot that shows it is the one that frees a full disk.
+        // Limit the estimate to the size of the map, which may have shrunk. An estimate that is too high
+        // would prevent the smaller snapshot that frees a full disk.
         self.snapshots
             .current(self.group)
             .map_or(map_bytes / SNAPSHOT_MEMORY_RATIO, |last| last.bytes().min(map_bytes))
     }
 
-    /// Nothing is applied meanwhile: openraft does both from one task, which `&mut self` ensures.
+    /// Freezes the map and returns a builder for its snapshot. No entry is applied meanwhile, because
+    /// openraft applies entries and creates builders in one task, as `&mut self` ensures.
     fn builder(&mut self, forced: bool) -> GroupSnapshotBuilder {
         debug_validate(&self.map.read());
         let meta =
@@ -354,35 +362,41 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         self.complete_pending_install().await?;
+
         let mut took_long = false;
         while let Some((entry, responder)) = entries.try_next().await? {
             // A live-installed snapshot already contains these entries.
             if Some(entry.log_id) <= self.installed_through {
                 continue;
             }
+
             // Thousands of entries may be ready at once. Let other tasks run periodically, and after every
             // slow entry.
             match std::mem::replace(&mut took_long, is_slow_to_apply(&entry)) {
                 true => tokio::task::yield_now().await,
                 false => tokio::task::consume_budget().await,
             }
-            // Tests pause a replica by locking its map. A blocked worker would strand the task that it has
-            // woken last.
+
+            // Tests pause a replica by locking its map. Yield instead of blocking on that lock, because a
+            // blocked tokio worker would never run the task that it has woken last.
             #[cfg(feature = "simulation")]
             while self.map.try_upgradable_read().is_none() {
                 tokio::task::yield_now().await;
             }
+
             if let Payload::Normal(packed) = &entry.payload
                 && self.copy_gate.is_closed(packed.len())
             {
                 Box::pin(self.copy_gate.wait(packed.len())).await;
             }
+
             let replies = self.apply_entry(entry)?;
             took_long |= self.map.read().last_entry_bytes() >= LONG_ENTRY_WORK_BYTES;
             if let Some(responder) = responder {
                 responder.send(replies);
             }
         }
+
         Ok(())
     }
 

@@ -77,6 +77,8 @@ impl GroupStateMachine {
                 }
             }
         }
+
+        // Replay the committed entries that follow the snapshot.
         let next = self.last_applied().map_or(0, |last| last.index + 1);
         let end = log.read_committed().await?.map_or(0, |last| last.index + 1);
         let batches = log.read_batches(next, end, self.replay_batch_bytes);
@@ -85,6 +87,7 @@ impl GroupStateMachine {
         while let Some(batch) = decoded.try_next().await? {
             self.replay(batch).await?;
         }
+
         Ok(())
     }
 
