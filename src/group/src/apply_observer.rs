@@ -56,7 +56,7 @@ pub(crate) struct AppliedState {
     pub(crate) role_entry: Mutex<Option<LogId>>,
     /// Wakes the task that publishes such changes.
     pub(crate) role_changed: Notify,
-    /// Wakes the ticker when the earliest deadline moves earlier.
+    /// Wakes the ticker when the earliest expiry time moves earlier.
     pub(crate) deadline_closer: Notify,
     /// Wakes the task that waits for a change of the map's content.
     pub(crate) content_changed: Notify,

@@ -41,7 +41,9 @@ impl CatchUps {
         let Some(&(applied_now, _)) = applied.get(CAUGHT_UP_INTERVALS - 1) else {
             return last.saturating_sub(CAUGHT_UP_LAG);
         };
-        // If a majority lags, nothing is applied, and the replicas would have all that is.
+        // A replica needs the entries that were applied a few intervals ago. If entries have been waiting
+        // since then and none was applied, it needs one more. Otherwise every replica would count as caught
+        // up when a lagging majority stops the commits.
         let (applied_then, last_then) = applied[0];
         applied_then + u64::from(applied_now == applied_then && last_then > applied_then)
     }
@@ -141,7 +143,7 @@ impl CatchUp {
     /// Returns the bytes per second that the replica receives, and by which the remainder shrinks.
     fn rates(&self) -> (u64, u64) {
         let (Some(first), Some(last)) = (self.samples.front(), self.samples.back()) else { return (0, 0) };
-        // The division is by zero for one sample, and the cast makes that 0.
+        // With only one sample this divides 0 by 0, and the cast converts the resulting NaN to 0.
         let per_second = |bytes: u64| (bytes as f64 / (last.at - first.at).as_secs_f64()) as u64;
         (
             per_second(last.done_bytes.saturating_sub(first.done_bytes)),

@@ -18,7 +18,7 @@ use crate::snapshot::send::SnapshotSender;
 use crate::snapshot::transfer_pin::OutgoingSnapshot;
 use crate::{GroupDeps, GroupMetrics, metrics_of};
 
-/// The snapshots of one replica, and the log that they allow to purge.
+/// Takes and sends the snapshots of one replica, and purges the log entries that they cover.
 pub struct ReplicaSnapshots {
     pub(crate) id: GroupId,
     pub(crate) leadership: Leadership,
@@ -43,8 +43,10 @@ impl ReplicaSnapshots {
         let reached = |metrics: &GroupMetrics| index(metrics.snapshot) >= Some(applied);
         let mut rejected = self.rejected_snapshots.clone();
         rejected.mark_unchanged();
+
         loop {
             self.leadership.raft.trigger().snapshot().await.map_err(|error| unknown(&error))?;
+
             let left = deadline.saturating_duration_since(Instant::now());
             let wait = self.leadership.raft.wait(Some(left.min(SNAPSHOT_REQUEST_INTERVAL)));
             let waited = tokio::select! {
@@ -56,10 +58,12 @@ impl ReplicaSnapshots {
                     return Err(unknown(&detail));
                 }
             };
+
             match waited {
                 Ok(metrics) => {
-                    // The snapshot may cover changes made after `version`. If nothing follows them, no later
-                    // snapshot would correct the count.
+                    // Record which version the snapshot covers, for `changes_since_snapshot`. It may cover
+                    // changes made after `version` was read. If no write follows them, no later snapshot
+                    // would correct that count.
                     let latest = self.leadership.applied.version();
                     let is_current = index(metrics.snapshot) >= self.leadership.progress.index();
                     self.leadership.applied.record_snapshot(if is_current { latest } else { version });

@@ -63,7 +63,8 @@ impl GroupClock {
         if unix_ms.abs_diff(wall_ms) <= WALL_CLOCK_TOLERANCE_MS {
             return (time_ms, unix_ms);
         }
-        // A pause of this thread between the two readings is not a step of the clock.
+        // The wall clock seems to have stepped. If this thread was paused between the two clock readings, the
+        // difference comes from the pause instead, so the offset is kept.
         if self.now_ms().abs_diff(time_ms) > 1 {
             return (time_ms, unix_ms);
         }
@@ -77,7 +78,8 @@ impl GroupClock {
         *self.led.read() >= Some(*leader)
     }
 
-    /// Returns the time for this leader to announce, or `None` if it may still omit an outage.
+    /// Returns the time that this leader sends to its followers. Returns `None` until the clock has been
+    /// adjusted to a leader's, because it may not include the time for which the node was down.
     pub(crate) fn synchronized_ms(&self) -> Option<u64> {
         self.adjusted_at_ms.lock().map(|_| self.now_ms())
     }
@@ -134,7 +136,7 @@ impl GroupClock {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockReading {
     time_ms: u64,
-    /// In ms of the boot clock.
+    /// When the message arrived, in ms of the boot clock.
     received_at_ms: u64,
 }
 

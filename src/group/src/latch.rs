@@ -117,6 +117,7 @@ impl Queues {
     fn remove(&mut self, number: u64) {
         let Some(request) = self.requests.remove(&number) else { return };
         self.invalidations.remove(&number);
+
         let mut woken = BTreeSet::new();
         for key in &request.keys {
             let Some(queue) = self.by_key.get_mut(key) else { continue };
@@ -133,9 +134,11 @@ impl Queues {
                 self.by_key.remove(key);
             }
         }
+
         if let Some(id) = request.latch {
             self.by_id.remove(&id);
         }
+
         request.changed.notify_one();
         for next in woken.iter().filter_map(|number| self.requests.get(number)) {
             next.changed.notify_one();
@@ -154,6 +157,7 @@ impl LatchTable {
         if state.requests.len() >= LATCH_TICKETS_MAX {
             return Err(Contended::QueueFull);
         }
+
         state.last_number += 1;
         let number = state.last_number;
         if let Some(id) = latch {
@@ -163,12 +167,14 @@ impl LatchTable {
             }
             state.by_id.insert(id, number);
         }
+
         self.has_requests.store(true, Ordering::Release);
         for key in &keys {
             let queue = state.by_key.entry(key.clone()).or_default();
             let numbers = if latch.is_some() { &mut queue.latches } else { &mut queue.writes };
             numbers.insert(number);
         }
+
         let changed = Arc::new(Notify::new());
         let is_exclusive = latch.is_some() || is_prepare;
         state.requests.insert(
@@ -245,21 +251,26 @@ impl LatchTable {
         if !self.has_requests.load(Ordering::Acquire) {
             return Ok(None);
         }
+
         let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else {
             return Ok(None);
         };
         let keys: Vec<Key> = commands.iter().flat_map(contended_keys).cloned().collect();
         let state = self.state.lock();
         let latches: BTreeSet<u64> = keys.iter().filter_map(|key| state.first_latch(key)).collect();
+
         if let Some(id) = batch.latch {
-            // Latches that are only requested do not count: they may be waiting for this holder.
+            // A latch that is requested but not yet granted does not block this batch, because that request
+            // may itself be waiting for the batch's own latch.
             let own = state.by_id.get(&id).copied();
             let is_blocked = latches.iter().any(|&number| Some(number) != own && state.may_proceed(number));
             return if is_blocked { Err(Contended::WouldDeadlock) } else { Ok(None) };
         }
+
         let has_prepare = commands.iter().any(is_prepare);
         let would_overtake = has_prepare && keys.iter().any(|key| state.by_key.contains_key(key));
         drop(state);
+
         if latches.is_empty() && !would_overtake {
             Ok(None)
         } else if batch.is_joined() {
@@ -423,6 +434,7 @@ impl ReplicaLatches {
             ticket.ready().await;
             tickets.push(ticket);
         }
+
         if batch.latch.is_some() || !self.leadership.applied.has_locked_keys() {
             return Ok(tickets);
         }
@@ -433,15 +445,18 @@ impl ReplicaLatches {
         if batch.is_joined() {
             return Err(Contended::Joined);
         }
+
         // The batch must not wait for earlier requests here: `keys` includes keys that the batch only reads,
         // and the reader itself may have latched them.
         let keys: Vec<Key> = commands.iter().flat_map(Command::keys).cloned().collect();
         let invalidations: Vec<Invalidation> = invalidations_in(&commands).cloned().collect();
         tickets.extend(self.table.enqueue_lock_waiter(keys, invalidations));
         if invalidations_in(&commands).next().is_some() {
-            // The prepares that are proposed already may lock more of the keys.
+            // Transaction prepares that have already been proposed may lock more of the keys, so wait for
+            // them first.
             self.batcher.async_writes.await_admitted().await;
         }
+
         self.wait_while(|| self.stays_locked(&commands)).await;
         Ok(tickets)
     }

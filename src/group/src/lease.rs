@@ -1,5 +1,5 @@
 //! Leader leases: voters promise not to elect another leader for a while, and the leader may then serve reads
-//! without a quorum round.
+//! without a read round.
 //!
 //! In openraft, every voter promises a lease with every append. Six things are missing
 //! (`docs/design/reads.md`):
@@ -159,7 +159,7 @@ impl SuspendDetector {
     }
 
     /// Returns whether the machine has not been suspended since the reference point. Preemption between the
-    /// two clock reads may look like a suspend, which only costs a quorum round.
+    /// two clock reads may look like a suspend, which only costs a read round.
     pub(crate) fn no_suspend_since(&self) -> bool {
         suspended_ms() <= self.suspended_ms.load(Ordering::Acquire) + SUSPEND_TOLERANCE_MS
     }
@@ -175,7 +175,7 @@ pub(crate) fn read_age(lease: Duration) -> Duration {
 pub(crate) struct LeaderLease {
     pub(crate) lease: Duration,
     pub(crate) demand: Arc<LeaseDemand>,
-    /// Detects a machine suspend since the start of the last quorum round that confirmed this leader.
+    /// Detects a machine suspend since the start of the last read round that confirmed this leader.
     pub(crate) suspend_detector: SuspendDetector,
 }
 

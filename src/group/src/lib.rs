@@ -13,7 +13,7 @@
 //! Group::shutdown   stops the replica
 //! ```
 //!
-//! Writes are batched into log entries, linearizable reads share read-index rounds, and the leader's clock
+//! Writes are batched into log entries, linearizable reads share read rounds, and the leader's clock
 //! advances group time. Results reflect only what openraft has committed and this replica has applied.
 //!
 //! A group knows nothing of other groups or of the client protocols, and does not forward writes to its

@@ -145,7 +145,7 @@ pub const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
 /// Longest pause between two ticks of a group whose keys have TTLs.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two ticks while keys expire steadily. A key stays in memory at most this long after its
-/// deadline.
+/// expiry time.
 pub const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest pause between two ticks of a group. It applies while expired keys are left to remove.
 pub const TICK_PAUSE_MIN: Duration = Duration::from_millis(1);

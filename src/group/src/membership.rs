@@ -108,9 +108,10 @@ impl Members {
         caught_up
     }
 
-    /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), it gets
-    /// the log in rounds, and has caught up after a short one. A fixed number of entries would never be
-    /// reached over a slow link.
+    /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), the
+    /// learner receives the log in catch-up rounds, each of which ends at the entry that was the leader's
+    /// last when it began. The learner has caught up once such a round is short. A limit on the number of
+    /// missing entries would not work, because a learner behind a slow link might never meet it.
     ///
     /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as
     /// caught up.
@@ -120,11 +121,13 @@ impl Members {
         let mut round_end = self.status.metrics().last_log_index;
         let mut received = (None, None);
         let mut stalls_at = responded_at + LEARNER_STALLED_MAX;
+
         loop {
             self.ensure_leader()?;
             let metrics = self.status.metrics();
             let now = Instant::now();
             let matched = self.status.stored_index(&metrics, node);
+
             if self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN) {
                 responded_at = now;
                 let is_short = now - round_began < HEALTHY_WITHIN;
@@ -135,6 +138,9 @@ impl Members {
                     round_end = metrics.last_log_index;
                 }
             }
+
+            // A new entry or snapshot progress postpones the stall timeout. Installing a snapshot has its own
+            // timeout.
             let stream = self.status.catch_ups.outgoing.stream_to(node);
             if (matched, stream) > received {
                 let install = stream
@@ -143,6 +149,7 @@ impl Members {
                 received = (matched, stream);
                 stalls_at = now + install.unwrap_or(LEARNER_STALLED_MAX);
             }
+
             if now - responded_at > LEARNER_SILENT_MAX {
                 return Err(ChangeError::Unresponsive(format!(
                     "node {node} does not respond; is it running?"
@@ -153,6 +160,7 @@ impl Members {
                     format!("node {node} has stopped catching up; check its log and its free disk space");
                 return Err(ChangeError::Unresponsive(detail));
             }
+
             tokio::time::sleep(LEARNER_POLL).await;
         }
     }
@@ -303,7 +311,8 @@ impl Members {
     }
 
     /// Applies `check` to the replicas that are caught up, and then to those that also store a new entry. A
-    /// replica whose disk has stopped since the last write lacks nothing, so only a new entry exposes it.
+    /// replica whose disk has stopped since the last write still has the whole log, so only a new entry
+    /// reveals the fault.
     async fn confirm_quorum(
         &self,
         check: impl Fn(&BTreeSet<NodeId>) -> Result<(), ChangeError>,
@@ -348,7 +357,8 @@ impl Members {
         match tokio::time::timeout(STORED_WITHIN / 2, self.leadership.raft.write_blank()).await {
             Ok(Ok(applied)) => Ok(applied.log_id.index),
             Ok(Err(_)) => Err(ChangeError::NotLeader(None)),
-            // The new voters may have a working majority although the current ones cannot commit.
+            // The entry was not committed in time. That is not an error, because the new voters may have a
+            // working majority although the current ones cannot commit.
             Err(_) => Ok(last_index().max(before + 1)),
         }
     }
@@ -364,7 +374,8 @@ impl Members {
         let has_whole_log = |&node: &NodeId| self.status.stored_index(&metrics, node) >= Some(last);
         if self.status.catch_ups.is_idle(last) && suspects.iter().any(has_whole_log) {
             let raft = self.leadership.raft.clone();
-            // The result shows in the progress of the replicas.
+            // The result is ignored here. The probe takes effect through the replication progress of the
+            // replicas.
             task::spawn(async move { drop(tokio::time::timeout(STORED_WITHIN, raft.write_blank()).await) });
         }
     }
@@ -416,10 +427,12 @@ impl Members {
         if node == self.node {
             return Ok(());
         }
+
         let deadline = deadline + TRANSFER_ROUND_TRIPS * self.leadership.transport.round_trip(node);
         self.await_ack(node).await?;
         let now = Instant::now();
         self.await_transferee(node, now + deadline.saturating_duration_since(now) / 2).await?;
+
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
         let _paused = paused
             .map_err(|_| ChangeError::TimedOut(format!("group {} timed out committing writes", self.id)))?;
@@ -429,12 +442,14 @@ impl Members {
             .transfer_leader(node)
             .await
             .map_err(|e| ChangeError::Unknown(e.to_string()))?;
+
         while Instant::now() < deadline {
             if self.status.leader() == Some(node) && self.leadership.progress.leader() == Some(node) {
                 return Ok(());
             }
             tokio::time::sleep(TRANSFER_POLL).await;
         }
+
         Err(ChangeError::TimedOut(format!(
             "timed out waiting for node {node} to become the leader of group {}",
             self.id

@@ -1,4 +1,7 @@
-//! Mutants (`quorate_primitives::mutants`) of the group layer that need code of their own.
+//! Seeded bugs (*mutants*) of the group layer that are too long to write where they take effect.
+//!
+//! The simulator enables a mutant to prove that its checks detect that bug. Production builds do not contain
+//! this module. See `quorate_primitives::mutants`.
 
 use std::time::Duration;
 
@@ -14,17 +17,23 @@ use crate::lease::LeaderLease;
 use crate::propose::{Waiters, send_results};
 use crate::{Raft, metrics_of};
 
-/// The default heartbeat interval, after which a mutant discards the response.
+/// The default heartbeat interval. The mutant `DiscardLateHeartbeats` treats a heartbeat as lost if its
+/// response takes longer than this.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The map as it will be if everything this leadership proposed is committed.
+/// The state of the mutant `AckBeforeMajority`: a copy of the map to which the leader applies each entry when
+/// it proposes it, and the leader id for which the copy was made.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead(Option<(LeaderId, TtlMap)>);
 
 impl Ahead {
-    /// Mutant: replies at once to all waiters of `entry`, and returns those that still wait. The replies are
-    /// those that the entry produces if it is committed, because a leadership starts with nothing in flight
-    /// and applies entries in proposal order.
+    /// Implements the mutant `AckBeforeMajority`, which acknowledges writes before a majority has stored
+    /// them. Returns the waiters that have received no reply, which are all of them if the mutant is
+    /// disabled.
+    ///
+    /// The replies come from applying `entry` to the copy of the map. They equal those that the entry
+    /// produces if it is committed, because a new leader starts with no entry in flight, and applies entries
+    /// in the order in which it proposes them.
     pub(crate) fn reply_before_commit(
         &mut self,
         leader: LeaderId,
@@ -35,13 +44,16 @@ impl Ahead {
         if !mutant!(AckBeforeMajority) {
             return waiters;
         }
+
         let (_, ahead) = match self.0.take() {
             Some(ahead) if ahead.0 == leader => self.0.insert(ahead),
             _ => self.0.insert((leader, TtlMap::from_frozen(map.read().freeze()))),
         };
+
         match ahead.apply(entry) {
-            // Ticks and rejections wait for the commit. A caller that reads the real map and retries would
-            // otherwise spin without letting simulated time pass.
+            // Ticks, which have no commands, and entries with a rejected command still wait for the commit.
+            // Otherwise a caller that reads the real map and retries would loop without letting simulated
+            // time pass.
             Ok(_) if waiters.iter().any(|waiter| waiter.count == 0) => return waiters,
             Ok(replies) if replies.replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))) => {
                 return waiters;
@@ -53,7 +65,11 @@ impl Ahead {
     }
 }
 
-/// Mutant: returns a read index that no quorum has confirmed.
+/// Returns the commit index as a read index although no quorum has confirmed the leadership, or `None` if the
+/// read must take the correct path.
+///
+/// The mutant `SkipReadRound` does this for every read without a lease. `LongLease` does it for lease reads,
+/// by trusting the lease for one and a half times its duration.
 pub(crate) fn unconfirmed(raft: &Raft, lease: Option<&LeaderLease>) -> Option<u64> {
     let metrics = metrics_of(raft);
     let trusted = match lease {
@@ -64,11 +80,13 @@ pub(crate) fn unconfirmed(raft: &Raft, lease: Option<&LeaderLease>) -> Option<u6
             mutant!(LongLease) && acked.is_some_and(|acked| acked.elapsed() < leader_lease.lease * 3 / 2)
         }
     };
+
     let committed = metrics.local_committed.map_or(0, |id| id.index);
     (trusted && raft.as_leader().is_ok()).then_some(committed)
 }
 
-/// Mutant: treats a key as missing if it has expired by this node's wall clock.
+/// Implements the mutant `ExpireByOwnClock`, which treats a key as missing if it has expired by this node's
+/// wall clock. Correct code uses group time, on which all replicas agree.
 pub(crate) fn by_own_clock(found: Lookup) -> Lookup {
     let is_due =
         matches!(&found, Lookup::Hit(entry) if entry.deadline.is_some_and(|at_ms| at_ms <= wall_ms()));

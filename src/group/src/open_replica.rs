@@ -75,14 +75,18 @@ impl Group {
         floor: Option<LogFloor>,
         closed_since: Instant,
     ) -> anyhow::Result<Arc<Self>> {
+        // Check that the log and the snapshot fit each other.
         repair::check_snapshot_covers_purge(id, &deps.log, &deps.snapshots)?;
         if let Some(from) = recovery::reconcile(&deps.log, &deps.snapshots, id).await? {
             tracing::info!(group = id, from, "entries that contradict the snapshot are dropped from the log");
         }
+
         let floor = match crate::stored_log_end(id, deps)? {
             log_end if log_end >= floor => None,
             _ => floor,
         };
+
+        // Restore the state machine from the snapshot and the log.
         let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
         let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
         let published = log.publish().await.with_context(|| format!("publishing the vote of group {id}"))?;
@@ -92,11 +96,14 @@ impl Group {
         let keys_to_remove = deps.manual_repairs.keys_to_remove(id, &deps.snapshots);
         let restored = machine.restore_exempting(&mut log, &deps.loads, &keys_to_remove).await;
         restored.with_context(|| format!("restoring group {id}"))?;
+
         let map = machine.map();
         let progress = Progress(machine.applied());
         let commit_guard = machine.commit_guard();
         let rejected_snapshots = machine.rejected_snapshots();
         let outgoing = Arc::new(OutgoingSnapshot::new(machine.pin()));
+
+        // Build Raft. It does not run until the restrictions on voting are in place.
         let demand = Arc::new(LeaseDemand::new(deps.lease()));
         let own_campaigns = Arc::new(OwnCampaigns::default());
         let recovery = Arc::new(Recovery::new(deps.log.may_have_lost_entries(id)));
@@ -118,9 +125,11 @@ impl Group {
             submitted: log.submitted(),
             heartbeat: Duration::from_millis(deps.raft.heartbeat_interval),
         };
+
         let raft = Raft::build(deps.node, deps.raft.clone(), network, log, machine)
             .await
             .with_context(|| format!("recovering group {id}"))?;
+
         let has_voted = vote.is_some();
         mutant!(VoteAtOnce => let has_voted = false);
         let vote_hold_off = if has_voted {
@@ -129,13 +138,17 @@ impl Group {
             VoteHoldOff::none()
         };
         vote_hold_off.enforce(&raft, floor, &progress, &recovery);
+
         raft.run();
         await_stored_vote(&raft, vote).await.with_context(|| format!("starting group {id}"))?;
+
+        // Create the parts of the replica that use Raft, and start their tasks.
         let snapshot_receiver = {
             let to = Destination::Replica { raft: raft.clone(), install_permit: deps.install_permit.clone() };
             SnapshotReceiver::spawn(id, deps.snapshots.clone(), to)
         };
         let leadership = Leadership::new(raft, applied, progress, map, recovery, deps.transport.clone());
+
         let campaign_timeout = first_campaign_timeout(deps.raft.election_timeout_min);
         let election = Election {
             group: id,
@@ -152,6 +165,7 @@ impl Group {
         };
         let monitor = deps.transport.task_monitor();
         let failover = task::spawn(monitor.essential("elections", election.clone().run())).abort_handle();
+
         let promised = deps.lease_terms.promised;
         let inbound =
             Arc::new(Inbound::new(leadership.clone(), promised, vote_hold_off, election.clone(), pre_votes));
@@ -159,6 +173,7 @@ impl Group {
             Batcher::spawn(leadership.clone(), deps.snapshot_throttle.clone(), deps.plan.proposal_bytes);
         let tick = ticker::tick(leadership.clone(), batcher.clone(), deps.roles.subscribe());
         let mut tasks = vec![task::spawn(monitor.essential("group clock", tick)).abort_handle(), failover];
+
         let status = Arc::new(ReplicaStatus {
             id,
             node: deps.node,
@@ -171,6 +186,7 @@ impl Group {
         });
         let roles = roles::publish(status.clone(), deps.roles.clone());
         tasks.push(task::spawn(monitor.essential("role changes", roles)).abort_handle());
+
         let latches = Arc::new(ReplicaLatches::new(leadership.clone(), batcher.clone()));
         let leader_lease = LeaderLease::new(deps.lease(), demand);
         let reads = Arc::new(Reads::new(
@@ -181,6 +197,7 @@ impl Group {
             published,
             deps,
         ));
+
         if !keys_to_remove.is_empty() {
             let remove = remove_keys(leadership.clone(), batcher.clone(), keys_to_remove);
             tasks.push(task::spawn(remove).abort_handle());
@@ -189,6 +206,7 @@ impl Group {
             let recover = election.clone().recover(deps.log.clone());
             tasks.push(task::spawn(monitor.essential("power loss recovery", recover)).abort_handle());
         }
+
         let group = Self {
             id,
             node: deps.node,
@@ -239,18 +257,24 @@ pub fn settings(heartbeat: u64, election_min: u64, election_max: u64) -> openraf
     openraft::Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: heartbeat,
-        // A busy group sends none. A whole interval would also suppress every other one of an idle group.
+        // Heartbeats are suppressed while a group is busy with appends. The threshold is below a whole
+        // interval, which would also suppress every other heartbeat of an idle group.
         heartbeat_min_interval: Some(heartbeat * 3 / 4),
         election_timeout_min: election_min,
         election_timeout_max: election_max,
-        // A leader that openraft restores after a restart could serve old state, because the state machine is
-        // in memory and no commit index is saved.
+
+        // A leader that openraft restores after a restart could serve old state. The state machine is in
+        // memory, and is rebuilt only up to the saved commit index, which is written lazily and may lag
+        // behind the acknowledged writes.
         enable_leader_restore: Some(false),
-        // The module `roles` does this without waking for each message.
+
+        // The module `roles` makes a removed leader step down, without waking for each message as openraft's
+        // own policy would.
         removed_leader_step_down: openraft::StepDownPolicy::Never,
         enable_pre_vote: Some(true),
         // A follower that lost power may come back with fewer entries than it acknowledged.
         allow_log_reversion: Some(true),
+
         // The node decides when to take snapshots and purge the log, by size and time.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

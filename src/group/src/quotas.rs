@@ -51,7 +51,7 @@ impl ReplicaQuotas {
         let evictor = &self.leadership.applied.evictor;
         let leads = self.leadership.leads();
         if let Some(eviction) = self.idle_eviction(leads) {
-            // If that fails, the keys are found again.
+            // If the proposal fails, a later scan finds the same idle keys again.
             let _ = self.batcher.propose(eviction).await;
         }
         let report = evictor.idle.take_report();

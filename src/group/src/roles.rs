@@ -52,7 +52,8 @@ async fn step_down_if_removed(status: &ReplicaStatus) -> Result<(), Fatal<TypeCo
     }
     let raft = &status.leadership.raft;
     let heartbeat = Duration::from_millis(raft.config().heartbeat_interval);
-    // The followers first learn that the change is committed.
+    // Wait for one heartbeat before stepping down, so that the followers learn that the membership change is
+    // committed.
     sleep(heartbeat).await;
     let Some(metrics) = Some(status.metrics()).filter(is_removed) else { return Ok(()) };
     if let Some(successor) =

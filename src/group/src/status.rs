@@ -58,7 +58,7 @@ impl ReplicaStatus {
     }
 
     /// Returns the expiry lag: how far group time is behind the leader's clock, as this replica knows it.
-    /// Returns zero if no key's deadline has passed by that clock.
+    /// Returns zero if no key's expiry time has passed by that clock.
     pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.leadership.now_ms();
         let is_due = self.leadership.applied.deadline().is_some_and(|deadline| deadline <= now_ms);
@@ -222,6 +222,7 @@ impl ReplicaStatus {
             let keys = map.keyspace().client_usage().keys;
             (self.leadership.progress.index(), frozen, map.time_ms(), keys, map.stats().bytes)
         };
+
         let sets = metrics.membership_config.membership().get_joint_config();
         GroupView {
             summary: self.summary(),

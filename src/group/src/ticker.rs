@@ -1,10 +1,12 @@
-//! The ticks that advance group time.
+//! The ticks that advance group time. A tick is a log entry without commands.
 //!
-//! Every applied entry removes a bounded number of due keys, so a busy group needs no ticks. Otherwise its
-//! leader removes them in batches, as Redis's `activeExpireCycle` does: a tick follows the last entry after
-//! at least [`EXPIRY_INTERVAL`], and after at most [`TICK_INTERVAL`] while any key has a TTL. If that entry
-//! has left due keys, the pause is only [`TICK_PAUSE_MIN`]. A linearizable read that meets a due key proposes
-//! its own tick.
+//! Every applied entry removes a bounded number of expired keys, so a busy group needs no ticks. In an idle
+//! group, the leader proposes ticks to remove them in batches, as Redis's `activeExpireCycle` does. A tick
+//! follows the last entry after at least [`EXPIRY_INTERVAL`], and after at most [`TICK_INTERVAL`] while any
+//! key has a TTL. If that entry has left expired keys behind, the pause is only [`TICK_PAUSE_MIN`].
+//!
+//! A linearizable read proposes its own tick if its key has expired by the leader's clock, but not yet in
+//! group time.
 
 use std::time::Duration;
 
@@ -23,26 +25,30 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
             applied.deadline_closer.notified().await;
             continue;
         };
+
         if leadership.established().await.is_err() {
-            // Keys may have expired while the group had no leader, so a new one must not wait for a timer.
+            // Wait for a change of role instead of polling. Keys may have expired while the group had no
+            // leader, so a new leader must tick at once.
             if roles.changed().await.is_err() {
                 return std::future::pending().await;
             }
             continue;
         }
+
         let due_ms = next_tick_ms(applied.time_ms(), deadline);
         let due_in = Duration::from_millis(due_ms.saturating_sub(applied.clock.now_ms()));
         if due_in.is_zero() {
             let is_applied = batcher.propose(Batch::tick()).await.is_ok();
             sleep(if is_applied { TICK_PAUSE_MIN } else { TICK_RETRY }).await;
         } else {
-            // Either way, a write may have moved the time of the tick.
+            // Wait until the tick is due or a key gets an earlier expiry time. In both cases the loop
+            // computes the time of the tick again, because a write may have changed it.
             let _ = timeout(due_in, applied.deadline_closer.notified()).await;
         }
     }
 }
 
-/// Returns the group time of the next tick, from that of the last entry and the earliest deadline.
+/// Returns the group time of the next tick, given that of the last entry and the earliest expiry time.
 fn next_tick_ms(entry_ms: u64, deadline_ms: u64) -> u64 {
     if deadline_ms <= entry_ms {
         return entry_ms;

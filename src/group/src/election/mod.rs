@@ -195,6 +195,7 @@ impl Election {
     async fn wins_poll(&self, leader: LeaderId) -> bool {
         let Ok(last) = self.last_log().await else { return false };
         let metrics = metrics_of(&self.raft);
+
         let others = |voter: &NodeId| *voter != self.node && *voter != leader.node_id;
         let body = wire::body(self.group, |out| Poll { leader, last }.put(out));
         let mut polls: FuturesUnordered<_> = metrics
@@ -212,6 +213,7 @@ impl Election {
                 async move { call.await.is_ok_and(|response| response[..] == YES).then_some(voter) }
             })
             .collect();
+
         let mut agree = BTreeSet::from([self.node]);
         let voters = metrics.membership_config.membership().get_joint_config();
         while !is_majority(&agree, voters) {
@@ -220,6 +222,7 @@ impl Election {
                 None => return false,
             }
         }
+
         true
     }
 

@@ -79,15 +79,18 @@ impl Election {
             group,
             "semi-sync writes may be missing here: this replica votes again once it has recovered"
         );
+
         loop {
             let metrics = metrics_of(&self.raft);
             let members = metrics.membership_config.membership();
             let reports = self.poll_voters(members.voter_ids().chain(metrics.current_leader).collect()).await;
+
             // The leader's synced entry makes every earlier entry durable on a majority, so elections no
             // longer depend on what this replica acknowledged before the power loss.
             if reports.values().any(|report| report.has_synced) {
                 break;
             }
+
             let voters = members.get_joint_config();
             majority_since =
                 is_majority_recovering(voters, &reports).then(|| majority_since.unwrap_or_else(Instant::now));
@@ -97,8 +100,10 @@ impl Election {
             {
                 self.recovery.set_voting(voting);
             }
+
             sleep(RECOVERY_POLL_INTERVAL).await;
         }
+
         // An error needs no handling here, because a log failure stops the node.
         if log.mark_recovered(group).await.is_ok() {
             self.recovery.set_voting(Voting::Normal);

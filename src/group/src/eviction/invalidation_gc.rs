@@ -65,6 +65,7 @@ impl Sweep {
             *state = SweepState::default();
             return SweepStep::Idle;
         }
+
         if let Some(SweepStart { version, epoch, .. }) =
             state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_PURGE_DELAY)
         {
@@ -72,9 +73,11 @@ impl Sweep {
             state.swept = 0;
             return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }
+
         if state.pass.is_none() && map.invalidations().last_version() <= state.swept {
             return SweepStep::Idle;
         }
+
         let begin = SweepStart { version: map.version(), epoch: map.owned().0, at: now };
         let pass = state.pass.get_or_insert_with(|| SweepPass {
             begin,
@@ -83,6 +86,7 @@ impl Sweep {
             from: Position::default(),
             has_found: false,
         });
+
         let leases_before_ms = if map.invalidations().is_half_full() {
             map.time_ms().saturating_sub(OLD_FILL_LEASE_MS)
         } else {
@@ -90,12 +94,14 @@ impl Sweep {
         };
         let InvalidatedKeys { victims, oldest_fill_token, next } =
             map.view().invalidated_keys(pass.from, INVALIDATION_SCAN_BATCH, leases_before_ms);
+
         pass.oldest_fill_token = pass.oldest_fill_token.min(oldest_fill_token.unwrap_or(u64::MAX));
         pass.has_found |= !victims.is_empty();
         match next {
             Some(next) => pass.from = next,
             None => state.end(),
         }
+
         if victims.is_empty() { SweepStep::Next } else { SweepStep::Apply(Command::Evict(Evict { victims })) }
     }
 }

@@ -464,8 +464,9 @@ impl Evictor {
         let mut samples = Vec::new();
         let mut stuck = BTreeSet::new();
         for (namespace, excess) in quotas.excesses(map, overhead) {
-            // The sample grows with the excess. While nothing is evictable, each write would pay for the
-            // largest one.
+            // If this namespace had nothing to evict last time, check with a small sample first. The sample
+            // size grows with the excess, so each write would otherwise pay for a large sample that finds
+            // nothing.
             let was_stuck = self.stuck.lock().contains(&namespace);
             if was_stuck && sample::evictable(map, quotas, namespace, EVICTION_SAMPLE).is_empty() {
                 stuck.insert(namespace);

@@ -39,12 +39,14 @@ impl GroupQuotas {
         if self.evicts_from(map, key.namespace(), stuck) {
             return None;
         }
+
         let usage = self.usage(map, owner);
         let GroupNamespaceQuota { bytes_max, keys_max, .. } = own.share(slots);
         let is_companion = owner != key.namespace();
         if is_companion && self.companion_bytes(map, owner) < bytes_max / COMPANION_RESERVE_DIVISOR {
             return None;
         }
+
         let is_new = || !is_companion && !matches!(map.get_part(key, &ValuePart::Metadata), Lookup::Hit(_));
         let (used, max, unit, setting) = if usage.bytes >= bytes_max {
             (usage.bytes, bytes_max, "bytes", "memory-max")
@@ -53,6 +55,7 @@ impl GroupQuotas {
         } else {
             return None;
         };
+
         Some(format!(
             "the namespace has {used} {unit} in this group, whose share of the quota is {max}, and its eviction \
              policy {} finds no key to evict; delete keys, raise the quota with `quorate namespace set \

@@ -38,8 +38,8 @@ pub(super) fn evictable(
         return found;
     }
 
-    // Most keys are not evictable, so search where the others are: among those with a deadline, and in the
-    // namespaces that evict any key.
+    // Most keys are not evictable, so search where the others are: among those with an expiry time, and in
+    // the namespaces that evict any key.
     let expiring = map.view().expiring_candidates(size.max(EVICTION_PROBES_MIN), random::bits64);
     found.extend(expiring.filter(&mut is_evictable).take(size));
     for (&other, own) in &quotas.namespaces {
@@ -97,11 +97,13 @@ fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> V
     if keys <= sample_size {
         return map.view().eviction_candidates(Position::default(), namespace).collect();
     }
+
     let (_, owned) = map.owned();
     if owned.is_empty() {
         // All remaining keys are being migrated to or from another group.
         return Vec::new();
     }
+
     let mut found = Vec::with_capacity(sample_size + EVICTION_RUN);
     while found.len() < sample_size {
         let bits = random::bits64();
@@ -115,5 +117,6 @@ fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> V
             }
         }
     }
+
     found
 }

@@ -103,12 +103,14 @@ impl Leadership {
         if check.has_diverged() || (follows && *check.checked.lock() >= Some(vote.leader_id)) {
             return check.has_diverged();
         }
+
         if self.with_metrics(own_leadership).is_ok() {
             // If this replica leads, it steps down first, so that it commits nothing after the check.
             let only_vote =
                 AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
             let _ = self.raft.append_entries(only_vote).await;
         }
+
         let state = self.raft.with_raft_state(|state| {
             (state.vote_ref().leader_id, state.local_committed().copied(), state.log_ids.clone())
         });
@@ -117,6 +119,7 @@ impl Leadership {
         else {
             return false;
         };
+
         let mut entries: Vec<LogId> = append.entries.iter().map(|entry| entry.log_id).collect();
         entries.extend(append.prev_log_id.into_iter().chain(append.leader_commit));
         entries.extend(first_index.map(|index| LogId { leader_id: vote.leader_id, index }));
@@ -127,6 +130,7 @@ impl Leadership {
         {
             entries.push(LogId { leader_id: LeaderId { term: 0, node_id: 0 }, index: before.index });
         }
+
         if first_index.is_some() {
             *check.checked.lock() = Some(vote.leader_id);
         }

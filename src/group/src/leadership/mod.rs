@@ -137,8 +137,9 @@ impl Leadership {
         Duration::from_millis(self.raft.config().heartbeat_interval)
     }
 
-    /// Waits for the next acknowledgement if the lease has lapsed only because that is still in flight. With
-    /// one heartbeat in flight, this happens regularly once two round trips and an interval exceed the lease.
+    /// Waits for the next acknowledgement of a quorum if the lease has expired only because that
+    /// acknowledgement is still in flight. Only one heartbeat is in flight at a time, so this happens
+    /// regularly once two round trips plus a heartbeat interval exceed the lease.
     pub(crate) async fn await_lease(&self) {
         let lease = self.lease();
         let round_trip = self.transport.longest_round_trip();

@@ -88,7 +88,7 @@ impl AsyncWrites {
     }
 
     /// Passes a batch and its ticket to `enqueue` under the backlog lock, so that tickets are in log order.
-    /// Returns the replies if the batch is acknowledged early.
+    /// Returns the replies if the batch is acknowledged asynchronously, that is, before its commit.
     pub(crate) fn admit(
         self: &Arc<Self>,
         batch: Batch,
@@ -98,6 +98,7 @@ impl AsyncWrites {
         let mut backlog = self.backlog.lock();
         let upto = backlog.acked_bytes + batch.commands.len() as u64;
         let commands = batch.count;
+
         let kind = match batch.replication {
             ReplicationMode::Sync if commands > 0 => {
                 backlog.barriers += 1;
@@ -110,12 +111,14 @@ impl AsyncWrites {
             }
             _ => TicketKind::Waits,
         };
+
         backlog.admitted += 1;
         let number = backlog.admitted;
         enqueue(
             batch,
             BacklogTicket { writes: self.clone(), kind, number, accepted_at: now, is_applied: false },
         );
+
         matches!(kind, TicketKind::Acknowledged { .. }).then(|| Replies {
             time_ms: self.leadership.applied.clock.now_ms(),
             replies: vec![Reply::Done; commands as usize],

@@ -84,17 +84,17 @@ pub struct Batch {
     encoded_here: bool,
     /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
     pub is_txn_step: bool,
-    /// Whether this is the prepare of a round of cross-group writes, which others probably follow without a
-    /// gap.
+    /// Whether this is the prepare step of a commit round of cross-group writes. The next commit round
+    /// probably follows at once.
     pub is_round: bool,
-    /// How long a prepare may wait for keys that others hold, before it is rejected as locked. Other writes
-    /// wait until their deadline.
+    /// How long a prepare may wait for keys that other transactions have locked, before it is rejected as
+    /// locked. Other writes wait until their deadline.
     pub lock_timeout: Option<Duration>,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
-    /// The latches that the sender holds. Such a batch never waits for a key.
+    /// The id of the sender's latches, if it has acquired any. Such a batch never waits for a key.
     pub latch: Option<LatchId>,
-    /// If the batch joins several requests: where each one after the first begins.
+    /// If the batch joins several requests, the index of the first command of each request but the first.
     pub request_starts: Vec<u32>,
     /// The tag under which the group stores the replies for their sender.
     pub tag: Option<ProposalTag>,
@@ -118,6 +118,7 @@ impl Batch {
         if let [only] = batches {
             return only.clone();
         }
+
         let mut commands = Vec::with_capacity(batches.iter().map(|batch| batch.commands.len()).sum());
         let mut request_starts = Vec::with_capacity(batches.len());
         let mut count = 0;
@@ -132,6 +133,7 @@ impl Batch {
             commands.extend_from_slice(&batch.commands);
             count += batch.count;
         }
+
         Self {
             request_starts,
             namespaces,
@@ -143,14 +145,14 @@ impl Batch {
         }
     }
 
-    /// Returns whether this contains the writes of several requests. It is then refused instead of waiting
-    /// for a key.
+    /// Returns whether the batch contains the writes of several requests. Such a batch is refused if it would
+    /// have to wait for a key.
     pub fn is_joined(&self) -> bool {
         !self.request_starts.is_empty()
     }
 
-    /// Returns whether this consists of `Finish` and `Forget` commands, which wait for another batch to share
-    /// its entry.
+    /// Returns whether the batch consists of the `Finish` and `Forget` commands that clean up after
+    /// transactions. Such a batch waits briefly for another batch, so that both share one log entry.
     pub fn is_cleanup(&self) -> bool {
         is_cleanup(&self.commands)
     }
@@ -255,7 +257,8 @@ const ENTRY_COMMANDS_BUCKETS: [f64; 8] = [1.0, 4.0, 16.0, 64.0, 256.0, 1024.0, 4
 struct Queued {
     commands: AtomicUsize,
     bytes: AtomicUsize,
-    /// Further proposals are refused. A larger one is accepted alone.
+    /// The limit on `bytes`, beyond which proposals are refused. A proposal that exceeds the limit is still
+    /// accepted if the queue is empty.
     bytes_max: usize,
     /// A histogram of the number of commands per packed log entry.
     sizes: Histogram,
@@ -279,6 +282,7 @@ impl Batcher {
         let cleanup = Arc::new(Cleanup::default());
         let gate = Arc::new(PauseGate::default());
         let window = Arc::new(Window::default());
+
         let worker = BatchWorker {
             gate: gate.clone(),
             cleanup: cleanup.clone(),
@@ -295,6 +299,7 @@ impl Batcher {
             ahead: crate::mutants::Ahead::default(),
         };
         task::spawn(worker.run());
+
         Self { async_writes, cleanup, throttle, gate, window, queue, queued }
     }
 
@@ -312,6 +317,7 @@ impl Batcher {
         if !self.queued.add(count, bytes) {
             return Err(ProposeError::QueueFull);
         }
+
         let (reply, result_rx) = oneshot::channel();
         let since = Instant::now();
         let span = if trace::enabled() { Span::current() } else { Span::none() };
@@ -319,17 +325,20 @@ impl Batcher {
             self.queued.remove(count, bytes);
             return Err(ProposeError::QueueFull);
         };
+
         if batch.is_round {
-            // This round of cross-group writes may lock the keys that the queued `Finish` commands release. A
-            // write that assumed that those keys are free would be rejected in every round, and would never
-            // join the latch queues of the keys.
+            // This commit round of cross-group writes may lock the keys that the queued `Finish` commands
+            // release. A write that assumed that those keys are free would be rejected after every commit
+            // round, and would never join the latch queues of the keys.
             self.cleanup.finishing().clear();
         }
+
         let finished = batch.is_cleanup().then(|| finished_by(&batch));
         let enqueue = |batch, ticket| slot.send(Proposal { batch, since, span, ticket, reply });
         if let Some(replies) = self.async_writes.admit(batch, since, enqueue) {
             return Ok(replies);
         }
+
         let _finishing = finished.map(|ids| self.cleanup.mark(ids));
         let (outcome, queued) = result_rx.await.unwrap_or_else(|_| (Err(stopped()), Duration::ZERO));
         trace::record(|RequestStats { timings: times, .. }| {
@@ -385,7 +394,7 @@ struct BatchWorker {
     cleanup: Arc<Cleanup>,
     queued: Arc<Queued>,
     window: Arc<Window>,
-    /// Has a permit for each entry with an eviction that may be in flight.
+    /// Limits the entries in flight that contain an eviction. Each of them takes one permit.
     evictions: Arc<Semaphore>,
     gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
@@ -414,6 +423,7 @@ impl BatchWorker {
                 self.received.pop_front()
             };
             let Some(first) = next else { return };
+
             if first.batch.is_cleanup() && self.received.is_empty() {
                 self.await_other_proposal(first.since + CLEANUP_DELAY).await;
             }
@@ -422,6 +432,7 @@ impl BatchWorker {
             }
             self.window.await_space(|| self.leadership.map.read().last_entry_bytes()).await;
             self.throttle.admit().await;
+
             let pass = self.gate.enter().await;
             self.leadership.await_lease().await;
             match self.ready_leadership().await {
@@ -435,7 +446,8 @@ impl BatchWorker {
         }
     }
 
-    /// Waits for a proposal that is not clean-up, unless a request waits for the clean-up.
+    /// Waits until a proposal arrives that is not a clean-up batch, so that both can share an entry. The wait
+    /// ends at `until`, or as soon as a request needs the clean-up.
     async fn await_other_proposal(&mut self, until: Instant) {
         while self.received.back().is_none_or(|last| last.batch.is_cleanup()) {
             tokio::select! {
@@ -532,16 +544,20 @@ impl BatchWorker {
         if proposals.is_empty() {
             return;
         }
-        // Clean-up that shares its entry with no other batch must not cost the next write a round trip.
+        // An entry with only clean-up batches does not count towards the limit of entries in flight.
+        // Otherwise the next write might have to wait a round trip for it.
         let has_writes = proposals.iter().any(|proposal| !proposal.batch.is_cleanup());
-        // The excess does not reflect the evictions in flight yet, and each of them removes half of it.
+        // Limit the evictions in flight. Each one removes half of the memory above the quota, and that amount
+        // does not yet reflect the evictions that have not been applied.
         let may_evict = self.evictions.clone().try_acquire_owned().ok();
         let (evict, evicting) = may_evict.and_then(|permit| Some((self.evict()?, permit))).unzip();
+
         let (entry, waiters) = self.pack(proposals, evict);
         let in_flight = has_writes.then(|| self.window.add(&entry));
         #[cfg(feature = "mutants")]
         let waiters = self.ahead.reply_before_commit(leader, &self.leadership.map, &entry, waiters);
         self.throttle.charge(entry.as_bytes().len());
+
         let started = Instant::now();
         let snapshot_throttle = self.snapshot_throttle.clone();
         let complete = move |outcome| {
@@ -595,23 +611,26 @@ impl BatchWorker {
     }
 
     /// Takes `first` and as many queued proposals as fit into one entry, in the order in which they are
-    /// applied. Refuses those whose senders know other namespaces than the group.
+    /// applied. Rejects a proposal if its sender's view of the namespaces differs from the group's.
     fn take_for_entry(&mut self, first: Proposal) -> Vec<Proposal> {
         let mut commands = 0;
         let mut bytes = 0;
         let mut taken = Vec::new();
         let mut next = Some(first);
+
         while let Some(proposal) = next.take().or_else(|| self.next_queued()) {
             if proposal.batch.sets_namespaces() {
                 self.received.push_front(proposal);
                 break;
             }
+
             self.on_dequeued(&proposal);
             let checked = proposal.batch.namespaces.check(&self.leadership.map.read().namespaces().epochs);
             if let Err(mismatch) = checked {
                 self.reply_without_entry(proposal, Reply::Rejected(mismatch));
                 continue;
             }
+
             commands += proposal.batch.count as usize;
             bytes += proposal.batch.commands.len();
             taken.push(proposal);
@@ -619,6 +638,7 @@ impl BatchWorker {
                 break;
             }
         }
+
         // A command that follows a large reply in its entry is rejected, and its caller retries it. An
         // asynchronously acknowledged write has no caller left to retry it, so it goes first in the entry.
         // This preserves the order that clients observe, because it overtakes only concurrent writes.
@@ -632,6 +652,7 @@ impl BatchWorker {
         let mut waiters = Waiters::new();
         let now = Instant::now();
         let mut needs_sync = false;
+
         for proposal in proposals {
             let Proposal { batch, since, span, ticket, reply } = proposal;
             needs_sync |= batch.replication == ReplicationMode::Sync;
@@ -642,16 +663,19 @@ impl BatchWorker {
             }
         }
         self.record_entry_size(&waiters);
+
         if let Some(evict) = evict {
             packer.push(&evict);
             needs_sync =
                 needs_sync || self.leadership.applied.evictor.has_sync_keys(&self.leadership.map.read());
         }
-        // After a power loss, a replica recovers its unsynced entries from the voters, so the set of voters
-        // must be stable.
+
+        // Defer the sync only while no membership change is in progress. After a power loss, a replica
+        // recovers its unsynced entries from the voters, so the set of voters must be stable.
         if !needs_sync && self.leadership.has_stable_voters() {
             packer.defer_sync();
         }
+
         let (time_ms, wall_ms) = self.leadership.applied.clock.entry_times();
         (packer.finish(time_ms, wall_ms), waiters)
     }

@@ -65,7 +65,8 @@ impl Reads {
     /// Responds to another node's request. Returns `None` if this replica cannot confirm its leadership in
     /// time.
     pub async fn serve_read_index(self: &Arc<Self>, request: &ReadIndexRequest) -> Option<ReadIndex> {
-        // A leader that has lost its quorum would delay every request, and with it the reads of other groups.
+        // Refuse at once unless this replica still reports itself as the leader. A leader that has lost its
+        // quorum would delay every request, and with it the reads of other groups.
         if self.status.leader() != Some(self.node) {
             return None;
         }
@@ -83,7 +84,8 @@ impl Reads {
     pub fn learn_commit(&self, read_index: &ReadIndex) {
         let committed = read_index.log_id();
         let LeaderId { term, node_id } = committed.leader_id;
-        // The first appends of a new leader must pass the divergence check of `Inbound`.
+        // Do this only if an entry of the same leader has been applied already. The first appends of a new
+        // leader must pass the divergence check of `Inbound`, which this heartbeat bypasses.
         let is_next = |last: LogId| last.leader_id == committed.leader_id && last.index < committed.index;
         if node_id == self.node || !self.leadership.progress.last().is_some_and(is_next) {
             return;

@@ -1,15 +1,17 @@
 //! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Rounds** (Raft dissertation, section 6.4). The leader asks voters for their votes, until it has a
-//! majority that has voted for no later leader. Nothing here wakes openraft or relies on a clock:
-//! `docs/design/reads.md` has the safety argument.
+//! **Read rounds** (Raft dissertation, section 6.4). In a read round, the leader queries the current votes of
+//! the voters, until it has a majority that has voted for no later leader. Nothing here wakes openraft or
+//! relies on a clock: `docs/design/reads.md` has the safety argument.
 //!
-//! One round serves every read of a [batch](quorate_runtime::batching). A read never joins a round in flight,
-//! because a write that precedes the read may be newer than that round's index. It starts another one.
-//! openraft's own rounds would wait for the heartbeats in flight, so they are used only to renew a lease.
+//! One read round serves every read of a [batch](quorate_runtime::batching). A read never joins a read round
+//! in flight, because a write that precedes the read may be newer than that round's index. It starts another
+//! one. openraft confirms a leadership with heartbeats, which would wait for those in flight, so that
+//! mechanism is used only to renew a lease.
 //!
 //! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request for
-//! a read index includes the term in which its sender follows that leader, which saves the round.
+//! a read index includes the term in which its sender follows that leader, which makes a read round
+//! unnecessary.
 
 pub(crate) mod follower;
 pub(crate) mod replica_query;
@@ -61,10 +63,10 @@ pub enum ReadIndexError {
 }
 
 /// How a leader may confirm its leadership. If the lease or the follower is not sufficient, it falls back to
-/// a quorum round.
+/// a read round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeadershipProof {
-    /// Confirm the leadership by asking a quorum.
+    /// Confirm the leadership by querying a quorum.
     Quorum,
     /// The leader's lease, while it is certainly valid.
     Lease,
@@ -81,21 +83,21 @@ pub struct Reads {
     batcher: Batcher,
     status: Arc<ReplicaStatus>,
     latches: Arc<ReplicaLatches>,
-    /// The reads that wait for a round to begin, by whether a lease is sufficient for them.
+    /// The reads that wait for a read round to begin, batched by whether a lease is sufficient for them.
     batches: Batches<bool, ReadIndexResult>,
     rounds: Arc<ReadRounds>,
     pub(crate) published: Arc<PublishedState>,
-    /// The majority that confirmed the last round. The next round asks these voters first.
+    /// The majority that confirmed the last read round. The next read round queries these voters first.
     quickest: Mutex<BTreeSet<NodeId>>,
     leader_lease: LeaderLease,
     snapshot_throttle: Arc<SnapshotThrottle>,
-    /// The start of the newest read-index round that this replica has caught up with, in ms of the boot
-    /// clock. That clock also counts the time for which the machine is suspended. The value is one more
-    /// than that time, or 0 before the first round.
+    /// The start of the newest read round that this replica has caught up with, in ms of the boot clock. That
+    /// clock also counts the time for which the machine is suspended. The value is one more than that time,
+    /// or 0 before the first read round.
     pub(crate) fresh_at: AtomicU64,
     /// The highest read index that this replica did not apply in time for a follower read.
     missed_read_index: AtomicU64,
-    /// Whether a round that renews `fresh_at` for stale reads is in flight.
+    /// Whether a read round that renews `fresh_at` for stale reads is in flight.
     refreshing: AtomicBool,
     /// The number of keys and scan pages read from this replica.
     lookups: AtomicU64,
@@ -141,8 +143,8 @@ impl Reads {
         self.read_index_requests.load(Ordering::Relaxed)
     }
 
-    /// Runs a round, and returns a read index that covers every write acknowledged before the call. Leader
-    /// only. With [`LeadershipProof::Lease`], a valid leader lease replaces the round.
+    /// Runs a read round on the leader, and returns a read index that covers every write acknowledged before
+    /// the call. With [`LeadershipProof::Lease`], a valid leader lease replaces the read round.
     ///
     /// # Errors
     ///
@@ -166,10 +168,12 @@ impl Reads {
         if lease { Box::pin(self.renew_lease()).await } else { self.ask_voters(queries).await }
     }
 
-    /// Asks the voters that were quickest last time, and the others if those fail or are slow.
+    /// Confirms the leadership with a majority, and returns the read index. Queries the voters that responded
+    /// first last time, and the others only if those fail or are slow.
     async fn ask_voters(&self, queries: &VoteQueries) -> ReadIndexResult {
         let own = self.leader_view().await?;
         let voters = own.membership.membership().get_joint_config();
+
         let confirm = |node| async move {
             (queries.vote(node, self.status.id).await == Some(own.leader)).then_some(node)
         };
@@ -182,6 +186,7 @@ impl Reads {
                 unasked.push(node);
             }
         }
+
         let mut hedge = pin!(sleep(self.hedge_delay(&unasked)));
         let mut confirmed = BTreeSet::from([self.node]);
         while !is_majority(&confirmed, voters) {
@@ -198,12 +203,14 @@ impl Reads {
                 None => responses.extend(unasked.drain(..).map(confirm)),
             }
         }
+
         *self.quickest.lock() = confirmed;
         Ok(own.index)
     }
 
-    /// Returns how long a round waits before it asks these voters too (Dean and Barroso, "The Tail at Scale",
-    /// 2013). The round trips of the voters that were asked do not count, or a slow one would stay in use.
+    /// Returns how long a read round waits before it also queries the remaining voters (a hedged request;
+    /// Dean and Barroso, "The Tail at Scale", 2013). The delay ignores the round-trip times of the voters
+    /// that were queried first. Otherwise a slow voter would extend the delay, and would never be replaced.
     fn hedge_delay(&self, unasked: &[NodeId]) -> Duration {
         let round_trips = unasked.iter().map(|&node| self.leadership.transport.round_trip(node));
         self.leadership.heartbeat() / HEDGE_DELAY_DIVISOR + round_trips.min().unwrap_or_default()
@@ -230,14 +237,16 @@ impl Reads {
         }
     }
 
-    /// Returns `None` unless `metrics` show this leadership and the last membership that it has appended. The
-    /// memberships of earlier leaders are in all metrics that show it.
+    /// Builds the leader's view from openraft's metrics, which may lag. Returns `None` unless they show
+    /// `leader` in office, and the last membership entry that it has appended. Membership entries of earlier
+    /// leaders need no check, because all metrics that show this leader include them.
     pub(crate) fn view_from(&self, metrics: &GroupMetrics, leader: LeaderId) -> Option<LeaderView> {
         let appended = self.published.membership().filter(|entry| entry.leader_id == leader);
         if own_leadership(metrics) != Ok(leader) || *metrics.membership_config.log_id() < appended {
             return None;
         }
-        // The metrics may lack a commit that a client has seen here or at a follower.
+        // The commit index in the metrics may be older than an entry that a client has already seen, here or
+        // at a follower. So the applied index and the commit index that was sent to followers count too.
         let known = metrics.local_committed.map(|entry| entry.index).max(self.leadership.progress.index());
         let membership = metrics.membership_config.clone();
         mutant!(IgnoreAnnouncedCommit => return Some(LeaderView { leader, membership, index: known? }));
@@ -281,7 +290,7 @@ impl Reads {
         leader.map_err(|NotLeader(hint)| ReadIndexError::NotLeader(hint))
     }
 
-    /// Waits until this replica has applied `index`, obtained by a read-index round that started at
+    /// Waits until this replica has applied `index`, obtained by a read round that started at
     /// `started_ms` (boot clock), then records that the replica was up to date at that time.
     ///
     /// # Errors
@@ -289,7 +298,8 @@ impl Reads {
     /// [`ReadIndexError::NoQuorum`] if the replica stops before it has applied `index`.
     pub async fn caught_up(&self, index: u64, started_ms: u64) -> Result<(), ReadIndexError> {
         self.applied(index).await?;
-        // An older leader's entry at that index may have been lost by the group in a power failure.
+        // The replica counts as up to date only if it has applied an entry of the current leader. An older
+        // leader's entry at that index may have been lost by the group in a power failure.
         let leader = self.leadership.with_metrics(|metrics| metrics.vote.leader_id);
         if self.leadership.progress.last().is_some_and(|last| last.leader_id >= leader) {
             self.fresh_at.fetch_max(started_ms + 1, Ordering::AcqRel);
@@ -321,7 +331,7 @@ impl Reads {
     }
 
     /// Returns an upper bound on how far this replica lags behind. It counts from the start of the last
-    /// confirmed round, by the boot clock alone. Returns `None` before the first such round.
+    /// confirmed read round, by the boot clock alone. Returns `None` before the first one.
     pub fn staleness(&self) -> Option<Duration> {
         let fresh_at = self.fresh_at.load(Ordering::Acquire).checked_sub(1)?;
         // Both times are rounded down to whole milliseconds, so the difference may be one too small.
@@ -362,11 +372,13 @@ impl Reads {
             let announced = self.leader_lease.demand.announced_commit();
             return Box::pin(self.within(deadline, self.applied(announced))).await;
         }
+
         if let LeadershipProof::Follower(follower) = proof
             && Box::pin(self.within(deadline, self.confirm_with_follower(follower))).await?
         {
             return Ok(());
         }
+
         let requested_at = Instant::now();
         let ((), round, execution) =
             self.batches.join(deadline, |lease| *lease == is_lease, |lease| *lease = is_lease);
@@ -374,6 +386,7 @@ impl Reads {
             self.rounds.start(Round { reads: self.clone(), execution });
         }
         let index = round.wait().await.cloned().unwrap_or_else(|| Err(stopping()))?;
+
         trace::record(|stats| {
             stats.timings.read_index = stats.timings.read_index.max(requested_at.elapsed())
         });
@@ -398,7 +411,7 @@ impl Reads {
         self.leadership.with_metrics(is_alone) && self.batcher.async_writes.is_settled()
     }
 
-    /// Runs a round that began at `started_ms` (boot clock), and waits until its index is applied.
+    /// Runs a read round that began at `started_ms` (boot clock), and waits until its index is applied.
     async fn run_round(
         &self,
         is_lease: bool,
@@ -459,8 +472,8 @@ fn stopping() -> ReadIndexError {
     ReadIndexError::NoQuorum("the group is stopping".into())
 }
 
-/// Runs a round of heartbeats, which renews a lease. They may have to wait for those in flight, so it takes
-/// up to two round trips.
+/// Sends a heartbeat to each follower and waits for a quorum of responses, which renews a lease. The
+/// heartbeats may have to wait for those in flight, so this takes up to two round trips.
 pub(crate) async fn heartbeat_round(raft: &Raft, round_trip: Duration) -> ReadIndexResult {
     let timeout = Duration::from_millis(raft.config().election_timeout_max) + 2 * round_trip;
     read_index(raft, LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout)).await
@@ -490,6 +503,6 @@ pub struct Follower {
 pub(crate) struct LeaderView {
     leader: LeaderId,
     membership: Arc<StoredMembership>,
-    /// Covers every entry that a client may have seen, at any replica.
+    /// The read index. It covers every entry that a client may have seen, at any replica.
     pub(crate) index: u64,
 }

@@ -139,8 +139,8 @@ impl QueryResult {
 }
 
 impl Reads {
-    /// Executes a linearizable read on the leader. If a key's deadline has passed by the leader's clock but
-    /// not yet in group time, the query is repeated after a tick, so that no later read can find the key
+    /// Executes a linearizable read on the leader. If a key's expiry time has passed by the leader's clock
+    /// but not yet in group time, the query is repeated after a tick, so that no later read can find the key
     /// alive. The clock is read only once, since among thousands of keys there may always be one that has
     /// just expired.
     ///
@@ -154,7 +154,7 @@ impl Reads {
         deadline: Instant,
     ) -> Result<QueryResult, ReadIndexError> {
         self.confirm(proof, deadline).await?;
-        // All reads that share a read index round resume here at the same time.
+        // All reads that share a read round resume here at the same time.
         wait_for_evictions().await;
         let now_ms = self.leadership.now_ms();
         if let ReadAttempt::Ready(result) = self.try_read(query, now_ms) {
@@ -181,6 +181,7 @@ impl Reads {
         if proof.is_none() {
             self.leadership.applied.commit_demand.record_read();
         }
+
         let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
         let map = self.leadership.map.read();
         if map.namespaces().epochs.latest() != namespace_epoch {
@@ -192,6 +193,7 @@ impl Reads {
         {
             return Vec::new();
         }
+
         let mut results = Vec::with_capacity(reads.len());
         let time_ms = map.time_ms().max(now_ms);
         self.look_up(&map, reads, |found| {
@@ -220,7 +222,8 @@ impl Reads {
                 ReadAttempt::Undecided => self.applied(next).await?,
                 ReadAttempt::Overtaken(keys) => {
                     mutant!(StarveReaders => self.applied(next).await?; continue);
-                    // Transactions that follow each other could starve the read.
+                    // Make new prepares for these keys wait. Otherwise a series of transactions could starve
+                    // the read.
                     if ticket.is_none() {
                         ticket = self.latches.hold_back_prepares(keys);
                     }
@@ -259,8 +262,8 @@ impl Reads {
         self.read_unless_due(&map, query, now_ms).filter(|result| result.output != QueryOutput::Changes(None))
     }
 
-    /// Executes a query, unless its result depends on a deadline that has passed at `now_ms` and has yet to
-    /// take effect.
+    /// Executes a query, unless its result depends on an expiry time that has passed at `now_ms` and has yet
+    /// to take effect.
     fn read_unless_due(
         &self,
         map: &TtlMap,
@@ -271,7 +274,7 @@ impl Reads {
             return None;
         }
         let result = self.execute_query(map, query);
-        // The keys of a page are known only now.
+        // The keys of a scan page are known only after the query, so their expiry times are checked here.
         if matches!(&result.output, QueryOutput::Page(page) if page.deadline.is_some_and(|at_ms| at_ms <= now_ms))
         {
             return None;
@@ -290,6 +293,7 @@ impl Reads {
         if !matches!(query, GroupQuery::Keys(_) | GroupQuery::Changes(_)) {
             self.lookups.fetch_add(1, Ordering::Relaxed);
         }
+
         let output = match query {
             GroupQuery::Keys(keys) => {
                 let mut all = Vec::with_capacity(keys.len());
@@ -312,6 +316,7 @@ impl Reads {
             }),
         };
         let output = output.unwrap_or(QueryOutput::NotOwner);
+
         let epochs = &map.namespaces().epochs;
         let mut deleted_at = 0;
         query.for_each_namespace(|namespace| deleted_at = deleted_at.max(epochs.deleted_at(namespace)));
@@ -352,7 +357,7 @@ impl Reads {
     }
 
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
-    /// if there is none. A key or a hash field whose deadline has passed, but has not taken effect, counts
+    /// if there is none. A key or a hash field whose expiry time has passed, but has not taken effect, counts
     /// like one.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
         let now_ms = self.leadership.now_ms();
@@ -379,6 +384,7 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
     if !map.txns().has_locked_keys() {
         return None;
     }
+
     let since = |key: &Key| map.view().undecided_since(key, now_ms);
     // `WATCH` reads metadata. A commit makes the missing keys of its slots count as changed, so such a read
     // waits for the earlier transactions there, which may have been acknowledged already. Each slot is
@@ -390,6 +396,7 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
             && slots.insert(key.slot());
         is_needed.then(|| map.txns().undecided_since_in(key.slot()))?.filter(|&since_ms| since_ms <= now_ms)
     };
+
     match query {
         GroupQuery::Keys(keys) => keys
             .iter()
@@ -405,8 +412,8 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
     }
 }
 
-/// Returns the earliest deadline that has passed at `now_ms`, and that a log entry must apply before a query
-/// is executed.
+/// Returns the earliest expiry time that has passed at `now_ms`, and that a log entry must apply before a
+/// query is executed.
 fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> Option<u64> {
     match query {
         GroupQuery::Keys(keys) => keys_due_since(map, keys.iter().map(KeyRead::key), now_ms),
@@ -414,14 +421,14 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
         GroupQuery::Count(_) => {
             map.next_deadline().filter(|&deadline| deadline <= now_ms && map.time_ms() < now_ms)
         }
-        // A page reports the deadlines of its keys. An expiry becomes a change when the leader's next tick
+        // A page reports the expiry times of its keys. An expiry becomes a change when the leader's next tick
         // applies it.
         GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
 }
 
 fn keys_due_since<'k>(map: &TtlMap, keys: impl Iterator<Item = &'k Key>, now_ms: u64) -> Option<u64> {
-    // This saves all lookups unless something in the group is due.
+    // Skip the lookups if nothing in the whole group has reached its expiry time.
     map.next_deadline().filter(|&deadline| deadline <= now_ms.max(map.time_ms()))?;
     keys.filter_map(|key| map.view().due_since(key.into(), now_ms)).min()
 }

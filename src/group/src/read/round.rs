@@ -1,5 +1,5 @@
-//! The read rounds of a node. The rounds that begin together, in whichever groups, share one query to each
-//! voter.
+//! The read rounds of a node. The read rounds that begin together, in whichever groups, share one query to
+//! each voter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +22,10 @@ use crate::wire;
 /// The term and the node of a replica's vote, for each group of a query.
 type Votes = Vec<Option<(u64, NodeId)>>;
 
-/// The rounds that wait to begin together.
+/// The read rounds that wait to begin together.
 #[derive(Default)]
 pub struct ReadRounds {
-    /// `Some` while a task is about to begin the rounds.
+    /// `Some` while a task is about to begin the read rounds.
     waiting: Mutex<Option<Vec<Round>>>,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Round {
 }
 
 impl ReadRounds {
-    /// Runs a round with the others that are ready.
+    /// Runs a read round with the others that are ready.
     pub(super) fn start(self: &Arc<Self>, round: Round) {
         let mut waiting = self.waiting.lock();
         if let Some(rounds) = &mut *waiting {
@@ -77,8 +77,8 @@ impl Round {
     }
 }
 
-/// The queries of rounds that have begun together. A node is asked once, about all their groups, when the
-/// first round needs its vote.
+/// The queries of read rounds that have begun together. A node is queried once, about all their groups, when
+/// the first read round needs its vote.
 pub(super) struct VoteQueries {
     transport: Transport,
     timeout: Duration,

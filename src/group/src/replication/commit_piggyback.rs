@@ -41,7 +41,7 @@ pub(crate) struct CommitPiggyback {
     sent_commit: Option<SentCommit>,
 }
 
-/// The commit index that was last sent as openraft gave it.
+/// The last commit index that was sent unchanged, instead of being replaced with an earlier one.
 struct SentCommit {
     commit: Option<LogId>,
     at: Instant,
@@ -73,7 +73,8 @@ impl CommitPiggyback {
         S: Stream<Item = AppendRequest> + Send + Unpin,
     {
         stream::unfold((input, self), |(mut input, mut piggyback)| async move {
-            // A heartbeat is a stream of one request, and reads wait for its end.
+            // Do not pause at the end of the input. A heartbeat is a stream of one request, and reads wait
+            // for that stream to end.
             if input.size_hint() != (0, Some(0)) {
                 piggyback.pause().await;
             }
@@ -84,7 +85,8 @@ impl CommitPiggyback {
         })
     }
 
-    /// Also ends if the log is closed.
+    /// Waits until the log has a new entry, or until the commit index may be delayed no longer. Also returns
+    /// if the log is closed.
     async fn pause(&mut self) {
         let Some((sent_at, last)) = self.last_request else { return };
         loop {
@@ -104,7 +106,8 @@ impl CommitPiggyback {
     }
 
     fn defer_commit(&mut self, request: &mut AppendRequest) {
-        // openraft sends no commit index twice, but another one follows an entry that is not committed yet.
+        // openraft never sends the same commit index twice, so it may be withheld only if a later one will
+        // follow. That is the case if the request contains an entry that is not committed yet.
         let is_followed = request.entries.last().map(|entry| entry.log_id) > request.leader_commit;
         if is_followed
             && !self.is_awaited()
@@ -122,7 +125,8 @@ impl CommitPiggyback {
 
     fn record(&mut self, request: &AppendRequest) {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        // A follower should apply a large request before the next one arrives.
+        // Do not pause after a large request, so that the follower learns of its commit and can apply it
+        // before the next one arrives.
         let is_brief = payload_bytes(request) <= COMMIT_DELAY_BYTES_MAX;
         self.last_request = is_brief.then(|| (Instant::now(), last.map_or(0, |id| id.index)));
         let role_entry = request.entries.iter().rfind(|entry| !matches!(entry.payload, Payload::Normal(_)));

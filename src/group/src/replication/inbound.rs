@@ -192,6 +192,7 @@ fn respond(responder: Responder, yes: bool) {
 async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mpsc::Receiver<QueuedAppend>) {
     let promised_ms = promised.as_millis() as u64;
     let mut pipeline = Pipeline::new();
+
     loop {
         tokio::select! {
             biased;
@@ -206,6 +207,7 @@ async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mp
                 }
                 None => return,
             },
+
             Some((response, (leader, clock), responder)) = pipeline.next() => match response {
                 Ok(response) => {
                     if let Some(clock) = clock.filter(|_| !matches!(response, Err(AppendError::HigherVote(_)))) {

@@ -271,6 +271,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
         let client = self.clone();
         let appends = self.appends.clone();
         let GroupNetwork { submitted, heartbeat, .. } = &*self.network;
+
         let responses = CommitPiggyback::new(submitted.clone(), self.awaits_commits.subscribe(), *heartbeat)
             .pace(input)
             .then(move |request| {
@@ -289,6 +290,7 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
                 }
             })
             .buffered(APPENDS_IN_FLIGHT_MAX);
+
         // A failure invalidates the later requests, so the stream ends with it.
         let until_failure = stream::unfold(Some(responses.boxed()), async |responses| {
             let mut responses = responses?;

@@ -180,6 +180,7 @@ impl ReceiveWorker {
                 StreamContent::Partial(blocking::run(move || store.begin(group)).await??)
             }
         };
+
         self.last_stream += 1;
         let number = self.last_stream;
         let next = content.next();
@@ -191,6 +192,7 @@ impl ReceiveWorker {
             "receiving a snapshot"
         );
         self.stream = Some(SnapshotStream { number, offer, content });
+
         Ok(wire::encode(|out| {
             put_u32(out, number);
             put_u32(out, next);

@@ -176,16 +176,19 @@ impl Repair {
         let log = &self.deps.log;
         let group = self.need.group;
         let last = meta.last_log_id.context("the snapshot is empty")?;
+
         if self.need.invalid {
             let snapshots = self.deps.snapshots.clone();
             let stored = stored.clone();
             blocking::run(move || prepare_replacement(&snapshots, &stored)).await??;
         }
+
         let vote = raise_vote(log, group, last).await?;
         let dropped = recovery::truncate_conflicting(log, group, &last).await;
         if let Some(from) = dropped.context("truncating the log")? {
             tracing::info!(group, from, "dropped log entries that contradict the peer's snapshot");
         }
+
         let snapshots = self.deps.snapshots.clone();
         let current = blocking::run(move || snapshots.commit(&stored)).await??;
         ensure!(
@@ -193,10 +196,12 @@ impl Repair {
             "the peer's snapshot was not installed: the group has a snapshot that covers more \
             than {last}"
         );
+
         let purged = log.bounds(group)?.purged;
         if purged.is_none_or(|purged| purged.index < last.index) {
             log.purge(group, raft_store::entry_id(&last)).await?;
         }
+
         Ok(vote)
     }
 }

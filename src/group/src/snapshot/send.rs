@@ -66,6 +66,7 @@ impl SnapshotSender {
         // Pin only after the response, so that an unresponsive receiver pins nothing.
         self.outgoing.begin(self.target, snapshot);
         let progress = self.outgoing.open_stream(self.target, snapshot, next);
+
         let sender = self.clone();
         let source = snapshot.clone();
         // Chunks are read one after the other and sent without waiting for each. The receiver writes them in
@@ -81,6 +82,7 @@ impl SnapshotSender {
                 futures_util::future::ready(Ok(()))
             })
             .await?;
+
         let put = |out: &mut Vec<u8>| {
             put_u32(out, stream);
             messages::put_vote(out, vote);

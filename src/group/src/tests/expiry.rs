@@ -27,7 +27,7 @@ fn deadline_of(replies: &Replies) -> u64 {
     }
 }
 
-/// Asserts that a result contains the key if and only if its time is before the deadline.
+/// Asserts that a result contains the key if and only if its time is before the expiry time.
 fn assert_consistent_with_time(lookups: &QueryResult, deadline: u64) {
     let seen = value(lookups).is_some();
     assert_eq!(seen, lookups.time_ms < deadline, "deadline {deadline}: {lookups:?}");
@@ -68,8 +68,8 @@ async fn past(group: &Group, deadline: u64) {
     until("the replica's clock passes the deadline", || group.now_ms() > deadline).await;
 }
 
-/// The deadline has passed by the leader's clock but not in group time. The read must not report the key as
-/// missing, since a later leader may still see it, and must not return it either.
+/// The expiry time has passed by the leader's clock but not in group time. The read must not report the key
+/// as missing, since a later leader may still see it, and must not return it either.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn read_of_an_overdue_key_waits_for_a_tick() {
     for lease in [false, true] {
@@ -81,7 +81,7 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
         let reader = leader.clone();
         let mut reading = tokio::spawn(async move { read(&reader, "key", lease).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
-        // The deadline may have come between the write and the pause: then there is nothing to wait for.
+        // The expiry time may have come between the write and the pause: then there is nothing to wait for.
         if leader.map().read_recursive().time_ms() < deadline {
             assert!(early.is_err(), "no tick can have been applied: {early:?}");
         }

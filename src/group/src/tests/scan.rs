@@ -82,7 +82,7 @@ async fn a_page_waits_until_its_index_is_applied() {
     soon(write).await.unwrap().ok();
 }
 
-/// As with single-key reads, a page contains a key if and only if the page's time is before its deadline.
+/// As with single-key reads, a page contains a key if and only if the page's time is before its expiry time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn page_is_consistent_with_its_time() {
     let rig = TestGroup::start(3, with_lease(10_000)).await;

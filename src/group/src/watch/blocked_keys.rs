@@ -163,7 +163,8 @@ impl BlockedKey {
     /// estimate of woken clients, so a wrong estimate cannot stall the queue.
     fn wake_first(&mut self, collection: CollectionState) {
         let recent = self.last_wakeup.filter(|(_, at)| at.elapsed() < WAKEUP_TIMEOUT);
-        // Each pop advances the version, so there were at most this many.
+        // Each pop advances the version, so the version difference is an upper bound on the number of pops
+        // since the last wake-up.
         let pops = recent.map_or(usize::MAX, |(version, _)| collection.version.abs_diff(version) as usize);
         if pops > 0
             && let Some((_, client)) = self.clients.pop_first()
@@ -180,7 +181,8 @@ impl BlockedKey {
         if self.clients.len() + self.woken <= WAKEUPS_IN_ORDER_MAX {
             return;
         }
-        // A client that has tried since the change cannot pop from this key, for example because of its type.
+        // Skip the clients that have already tried since the change. They cannot pop from this key, for
+        // example because of its type.
         let behind = self.clients.extract_if(.., |_, client| client.last_attempt < changed);
         for (_, client) in behind.take(collection.len.saturating_sub(self.woken)) {
             client.wakeup.notify_one();
@@ -191,7 +193,8 @@ impl BlockedKey {
 
 /// Returns the state of a key if it holds a collection, which is never empty.
 fn collection_state(map: &TtlMap, key: &Key) -> Option<CollectionState> {
-    // The metadata has no element count. A full value shares its data with the map.
+    // Read the full value, because the metadata has no element count. That is cheap, since the value shares
+    // its data with the map.
     let Lookup::Hit(entry) = map.get_part(key, &ValuePart::Full) else { return None };
     let Content::Collection(collection) = &entry.content else { return None };
     Some(CollectionState {

@@ -242,13 +242,16 @@ impl ChangeBuffer {
         let ownership = Box::new(SlotOwnership::of(map));
         let mut page =
             ChangesPage { changes: Vec::new(), end: end.max(after), revision: map.revision(), ownership };
+
         if after >= end {
             return Some(page);
         }
+
         let buffer = self.buffer.lock();
         if buffer.next <= applied {
             return None;
         }
+
         if let Some(until) = request.last_migration_until {
             let migration = buffer.last_migration(after, until, &request.keys);
             if migration.is_none() && after < buffer.compacted {
@@ -257,6 +260,7 @@ impl ChangeBuffer {
             page.changes.extend(migration);
             return Some(page);
         }
+
         if after < buffer.compacted {
             return None;
         }
@@ -272,6 +276,7 @@ impl ChangeBuffer {
                 page.changes.push(PositionedChange { position: *position, change: change.clone() });
             }
         }
+
         Some(page)
     }
 }
