@@ -86,7 +86,7 @@ pub fn bind_one_family(address: SocketAddr) -> io::Result<TcpListener> {
 fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    // The kernel lowers this to `net.core.somaxconn`.
+    // Request the largest backlog. The kernel lowers it to `net.core.somaxconn`.
     socket.listen(i32::MAX.unsigned_abs())
 }
 
@@ -111,7 +111,7 @@ pub fn bind_unix(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
 
 /// Sends an error to a client that is refused, if that is possible without waiting.
 pub fn refuse(stream: &impl AsFd, error: &[u8]) {
-    // tokio would not write before it has polled the new socket.
+    // Write with a direct system call, because tokio would not write before it has polled the new socket.
     if let Err(error) = rustix::net::send(stream, error, rustix::net::SendFlags::NOSIGNAL) {
         tracing::debug!(%error, "failed to send the connection limit error to a client");
     }

@@ -115,7 +115,7 @@ impl TransportContext {
 
     /// Runs a task as [`Self::spawn`] does, on the runtime that drives the connections of `lane`.
     pub(super) fn spawn_for(&self, lane: Lane, task: impl Future<Output = ()> + Send + 'static) {
-        // One task type keeps the binary small.
+        // The future is boxed so that all tasks have one type, which keeps the binary small.
         self.spawn_boxed(lane, Box::pin(task));
     }
 

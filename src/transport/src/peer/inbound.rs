@@ -114,6 +114,7 @@ pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerL
     let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
     let handshakes = ConnectionAdmission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
     let mut backoff = BACKOFF_MIN;
+
     loop {
         let stream = match listener.accept().await {
             Ok(stream) => stream,
@@ -127,10 +128,12 @@ pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerL
             }
         };
         backoff = BACKOFF_MIN;
+
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             tracing::warn!(max = shared.context.tuning.inbound_max, "too many peer connections, one refused");
             continue;
         };
+
         let peer = Arc::clone(&shared);
         let Some((ticket, displaced)) = handshakes.admit() else { continue };
         shared.context.spawn(async move {
@@ -140,6 +143,7 @@ pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerL
                 () = serve(peer, stream, permit, ticket) => {}
             }
         });
+
         // A displaced connection releases its descriptor and its permit only when its task runs.
         yield_now().await;
     }
@@ -155,17 +159,21 @@ async fn serve(
     let mut reader = FrameReader::default();
     let Some(frame) = handshake_step(&shared, first_frame(&mut stream, &mut reader)).await else { return };
     drop(handshake_ticket);
+
     if frame.kind == FrameKind::IdentityQuery {
         handshake_step(&shared, duplicate::respond(&shared, &mut stream, frame)).await;
         return;
     }
+
     let handler = tokio::select! {
         biased;
         handler = shared.await_handler() => handler,
-        // A peer sends nothing more before its welcome, so it has stopped waiting for this node to start.
+        // A peer sends nothing between its hello and this node's welcome. If the read returns, the peer has
+        // therefore stopped waiting for this node to start.
         _ = reader.read(&mut stream, HELLO_BYTES_MAX) => None,
     };
     let Some(handler) = handler else { return };
+
     let greeting = respond_to_hello(&shared, &mut stream, frame);
     let Some((hello, purpose)) = handshake_step(&shared, greeting).await else { return };
     match purpose {
@@ -182,11 +190,13 @@ async fn serve(
             return tracing::debug!(node = hello.node, ?ended, "a relayed connection has ended");
         }
     }
+
     let context = Arc::clone(&shared.context);
     let inbound = InboundConnection::new(shared, hello, handler);
     if hello.lane != Lane::Liveness {
         return run(stream, reader, inbound).await;
     }
+
     context.spawn_for(Lane::Liveness, async move {
         match stream.move_to_current_runtime() {
             Ok(()) => run(stream, reader, inbound).await,
@@ -408,7 +418,8 @@ impl ConnectionEnd for InboundConnection {
     }
 
     fn record_contact(&self, bytes: usize) {
-        // The liveness lane also works while the peer cannot handle calls.
+        // Traffic on the liveness lane does not count as contact, because that lane also works while the peer
+        // cannot handle calls.
         if self.lane != Lane::Liveness {
             self.shared.record_contact(self.node, self.lane, bytes);
         }
@@ -432,11 +443,13 @@ impl ConnectionEnd for InboundConnection {
             }
             other => return Err(CloseReason::Unexpected(other)),
         }
+
         // Either node may have joined a cluster since the hello.
         let theirs = *self.cluster.lock();
         same_cluster(self.shared.context.cluster(), theirs)?;
         let in_cluster = self.shared.context.is_same_cluster(theirs);
         let from = CallOrigin { node: self.node, in_cluster, connection: self.connection };
+
         let responder = Responder::peer(Arc::clone(&self.outbox), frame.call);
         self.handler.handle(from, frame.service, frame.body, responder);
         Ok(())

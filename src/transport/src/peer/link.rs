@@ -107,6 +107,7 @@ impl Link {
             echo: EchoTimer::default(),
             has_delivered: false,
         };
+
         Self {
             context,
             detector,
@@ -317,18 +318,20 @@ impl Link {
         }
     }
 
-    /// Connects, uses the connection and connects again, until this peer was not called for a long time.
+    /// Connects, uses the connection and reconnects, until the link has been unused for a long time.
     async fn keep_connected(self: &Arc<Self>) {
         let backoff_max =
             if self.lane == Lane::Liveness { self.context.probe_backoff() } else { BACKOFF_MAX };
         let mut sources = self.source.subscribe();
         let mut backoff = BACKOFF_MIN;
+
         loop {
             let source = sources.borrow_and_update().clone();
             let opened = tokio::select! {
                 opened = self.open(&source) => opened,
                 _ = sources.changed() => continue,
             };
+
             match opened {
                 Ok(dialled) => {
                     let since = Instant::now();
@@ -336,17 +339,19 @@ impl Link {
                     while let Some((dialled, source)) = next {
                         next = self.serve(dialled, &source).await;
                     }
-                    // After a long connection, connect again at once: whether the address still accepts
-                    // connections shows if the peer is gone.
+                    // After a long-lived connection, reconnect at once. If the address no longer accepts
+                    // connections, that shows that the peer is gone.
                     if since.elapsed() > BACKOFF_MAX {
                         backoff = Duration::ZERO;
                     }
                 }
                 Err(error) => self.dial_failed(error),
             }
+
             // The backoff applies to the route that has failed, so a new route ends it.
             let _ = tokio::time::timeout(backoff, sources.changed()).await;
             backoff = (backoff * 2).clamp(BACKOFF_MIN, backoff_max);
+
             if self.idle_if_unused() {
                 return;
             }
@@ -441,12 +446,14 @@ impl Link {
     }
 
     fn dial_failed(&self, NoConnection { error, connection_refused }: NoConnection) {
-        // While another route works, a refusal comes from a firewall and says nothing about the peer.
+        // Evaluate the failure only if the direct route is in use. While another route works, a refused
+        // connection comes from a firewall, and says nothing about the peer.
         if self.context.status.routes().link(self.node).route == Route::Direct {
             if connection_refused {
                 self.detector.refused(&self.context);
             }
-            // A firewall may drop only new connections. Probes on an old one would hide that.
+            // Reconnect the probe link too. A firewall may drop only new connections, and probes on an old
+            // one would hide that.
             if let Some(probe_link) = &self.probe_link {
                 probe_link.redial();
             }
@@ -496,14 +503,15 @@ impl Link {
     }
 
     fn keepalive(&self) {
-        // Statuses are more frequent than keepalives.
+        // The liveness lane needs no keepalives, because its status messages are more frequent.
         if self.lane != Lane::Liveness {
             self.state.lock().queue.signal(FrameKind::Keepalive, &self.wake);
         }
     }
 
     fn record_contact(&self, bytes: usize) {
-        // The liveness lane also works while the peer cannot handle calls.
+        // Traffic on the liveness lane does not count as contact, because that lane also works while the peer
+        // cannot handle calls.
         if self.lane != Lane::Liveness {
             self.detector.traffic.record_responses(self.lane, bytes);
             self.detector.record_contact(&self.context);

@@ -443,7 +443,8 @@ impl RouteTable {
         let is_outdone =
             |ms: Option<u32>| ms.zip(preferred_ms).is_some_and(|(ms, other)| is_far_slower(Some(ms), other));
         let reroute_after = match (current, preferred) {
-            // A slow link delays every status, and a node that lacks CPU time only some.
+            // Compare the smallest round-trip time. A slow link delays every status, whereas a node that
+            // lacks CPU time delays only some.
             (Route::Direct, _) if delivers => {
                 is_outdone(path.samples.iter().min().copied()).then_some(REROUTE_AFTER)
             }

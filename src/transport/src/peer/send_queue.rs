@@ -104,6 +104,7 @@ impl SendQueue {
     /// `keep` returns `false`. A frame whose first fragment was taken is always completed.
     pub(super) fn take(&mut self, batch: &mut Vec<PeerFrame>, mut keep: impl FnMut(&PeerFrame) -> bool) {
         batch.extend(self.status.take());
+
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
             && let Some(frame) = self.frames.pop_front()
@@ -114,6 +115,7 @@ impl SendQueue {
                 batch.push(frame);
             }
         }
+
         while let Some(FragmentedFrame { mut rest, len }) = self.fragmented.pop_front() {
             if rest.body.len() == len {
                 if !keep(&rest) {
@@ -122,6 +124,7 @@ impl SendQueue {
                 }
                 batch.push(fragment::begin(&rest));
             }
+
             batch.push(fragment::split_next(&mut rest));
             if rest.body.is_empty() {
                 self.fragmented_bytes -= len;

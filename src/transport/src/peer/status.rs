@@ -208,7 +208,8 @@ impl StatusExchange {
         PeerFrame::control(FrameKind::Status, body.into())
     }
 
-    /// Evaluates a status. `is_accepted` says that the peer has opened the connection on which it arrived.
+    /// Processes a status message of a peer. `is_accepted` is true if it arrived on a connection that the
+    /// peer opened.
     pub(super) fn receive(
         &self,
         node: NodeId,
@@ -220,6 +221,7 @@ impl StatusExchange {
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&node) else { return Ok(status) };
         let mut routes = self.routes();
+
         if lane == Lane::Liveness {
             if is_accepted {
                 peer.to_echo = Some((status.sent, Instant::now()));
@@ -232,10 +234,13 @@ impl StatusExchange {
                 routes.record_missing_echo(node);
             }
         }
-        // The copy on a slow direct link arrives after later statuses have come through a relay.
+
+        // Ignore an outdated status. The copy that was sent over a slow direct link can arrive after later
+        // statuses have come through a relay.
         if status.sent.process == peer.newest.process && status.sent.uptime_us < peer.newest.uptime_us {
             return Ok(status);
         }
+
         peer.newest = status.sent;
         peer.wants_full_rate = status.flags.wants_full_rate;
         peer.acknowledged = status.acknowledged;
@@ -243,11 +248,13 @@ impl StatusExchange {
             peer.received.links = status.versions.links;
         }
         routes.record_status(node, status.excused, status.links.take());
+
         if let Some(report) = status.report.take().filter(|_| peer.received.report != status.versions.report)
         {
             peer.received.report = status.versions.report;
             self.reports.send_modify(|reports| drop(reports.insert(node, report)));
         }
+
         Ok(status)
     }
 
@@ -255,7 +262,8 @@ impl StatusExchange {
     fn measure(&self, peer: &mut PeerExchange, status: &Status) -> Option<Duration> {
         let (sent, held_us) = status.echo.filter(|(sent, _)| sent.process == self.process)?;
         let held = Duration::from_micros(held_us);
-        // Two statuses may cross, and one is then echoed twice.
+        // The peer may echo the same status twice if two statuses cross in flight. Such a repeated echo
+        // counts only while it is recent.
         let may_repeat = held < self.heartbeat * status.excused.saturating_add(2);
         let is_new = std::mem::replace(&mut peer.echoed, sent) != sent;
         (is_new || may_repeat)

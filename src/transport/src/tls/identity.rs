@@ -132,7 +132,8 @@ impl Identity {
             tracing::info!(certificate = self.audience.name(), until, "reloaded the certificate");
         }
 
-        // Time alone can end the problem, if the certificate was not valid yet.
+        // Repeat a check that has failed. If the certificate was not valid yet, it may have become valid
+        // without any change to the files.
         let mut unverified = self.unverified.lock();
         if unverified.is_some() {
             *unverified = self.current().check_own_chain(&self.files).err().map(|error| error.to_string());
