@@ -127,6 +127,8 @@ pub fn load_with_origins(
         origin: Origin::Default,
     };
     let mut all: Vec<RawSetting> = SETTINGS.iter().map(default_of).collect();
+
+    // Each source overrides the earlier ones: Redis's configuration, the file, the environment, the flags.
     for (setting, raw) in SETTINGS.iter().zip(&mut all) {
         if let Some(given) = from_redis.iter().find(|given| given.name == setting.name)
             && let Some(text) = &given.text
@@ -135,9 +137,11 @@ pub fn load_with_origins(
             raw.clone_from(given);
         }
     }
+
     if let Some(path) = file {
         read_file(&mut settings, &mut all, path)?;
     }
+
     for (setting, raw) in SETTINGS.iter().zip(&mut all) {
         let name = setting.env();
         // An empty variable counts as unset, because scripts and container tools write unset ones like that.
@@ -145,14 +149,17 @@ pub fn load_with_origins(
             apply(setting, &mut settings, &text, || name.clone())?;
             (raw.text, raw.origin) = (Some(text), Origin::Environment(name));
         }
+
         if let Some(text) = flag(setting.name) {
             apply(setting, &mut settings, &text, || format!("--{}", setting.name))?;
             (raw.text, raw.origin) = (Some(text), Origin::Flag(setting.name));
         }
+
         if setting.is_secret() && raw.text.as_ref().is_some_and(|text| !text.is_empty()) {
             raw.text = Some(HIDDEN.to_owned());
         }
     }
+
     Ok((settings, all))
 }
 

@@ -165,6 +165,7 @@ impl Capacity {
                  lower value, or give the node more memory"
             )))
         };
+
         match name {
             MEMORY_MAX if config.memory_max > plan.data_bytes_max => {
                 too_large(config.memory_max, plan.data_bytes_max)

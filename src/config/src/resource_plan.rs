@@ -1,4 +1,4 @@
-//! The resource plan: divides a node's memory and volume among its data and its buffers
+//! The resource plan: divides a node's memory and disk among its data and its buffers
 //! (`docs/design/resource-budgets.md`). Pure.
 //!
 //! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on
@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 
 /// The least memory in which a node starts, in bytes.
 pub const MEMORY_BYTES_MIN: u64 = 48 * MIB;
-/// The smallest volume on which a new node starts, in bytes.
+/// The smallest disk on which a new node starts, in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 32 * MIB;
 
 /// Stands for a limit that is unknown. Every part of its plan has the largest size.
@@ -68,7 +68,7 @@ pub struct MemoryPlan {
     pub value_bytes_max: u64,
     /// The writes that wait for a log entry of one group.
     pub proposal_bytes: u64,
-    /// The cross-group writes that wait for a round.
+    /// The cross-group writes that wait for a commit round.
     pub round_bytes: u64,
     /// The memory of one Lua script.
     pub script_bytes: u64,
@@ -115,15 +115,20 @@ impl MemoryPlan {
         let for_data = limit - PROCESS_BYTES - buffers;
         let data_bytes_max = whole_mib(for_data / (FRAGMENTATION_DIVISOR + 1) * FRAGMENTATION_DIVISOR);
         let memory_max = memory_max.min(data_bytes_max);
+
         // The buffers are divided into 32 shares. The requests also get the memory that the data leaves
         // unused, and exist twice: as the clients sent them, and as proposals.
         let share = buffers / 32;
         let request_bytes = 7 * share + (data_bytes_max - memory_max) / 2;
+
         let log_cache_bytes = log_cache_bytes(memory_max);
         let loading_groups = (buffers / (128 * MIB)).max(1);
         let heap_bytes_max = data_bytes_max + buffers * 3 / 4;
-        // One reply or transaction of the largest size fits, and several values if the node is not small.
+
+        // The clients' memory should fit one reply or transaction of the largest size, and several values if
+        // the node is not small.
         let wanted_by_clients = (memory_max / 8).max((memory_max / 4).clamp(96 * MIB, 256 * MIB));
+
         Self {
             data_bytes_max,
             client_bytes_max: whole_mib(request_bytes),
@@ -182,7 +187,7 @@ fn whole_mib(bytes: u64) -> u64 {
     bytes - bytes % MIB
 }
 
-/// The use of a node's volume, in bytes.
+/// The use of a node's disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskPlan {
     /// The size of a log segment: `log-segment`, or less if that does not fit.
@@ -222,17 +227,17 @@ impl DiskPlan {
         }
     }
 
-    /// Returns the data that fits on a volume if it is in one group. Several groups fit up to twice as much,
+    /// Returns the data that fits on a disk if it is in one group. Several groups fit up to twice as much,
     /// because they replace their snapshots one at a time.
     pub fn data_bytes_max(&self, volume_bytes: u64) -> u64 {
         volume_bytes.saturating_sub(self.overhead_bytes) / DISK_BYTES_PER_DATA_BYTE
     }
 
-    /// Returns the volume that a node with default settings needs for this much data.
+    /// Returns the disk size that a node with default settings needs for this much data.
     pub fn volume_needed(data_bytes: u64) -> u64 {
         let snapshots = data_bytes.saturating_mul(DISK_BYTES_PER_DATA_BYTE);
         let mut volume = VOLUME_BYTES_MIN;
-        // A larger volume has larger segments, up to their default size.
+        // A larger disk has larger segments, up to their default size.
         loop {
             let plan = Self::new(Some(volume), Config::default().log_segment);
             let needed = snapshots.saturating_add(plan.overhead_bytes).div_ceil(MIB).saturating_mul(MIB);
@@ -261,11 +266,11 @@ impl HostLimits {
         }
     }
 
-    /// Checks that a node can start. One that already has data starts on any volume, because it may still
+    /// Checks that a node can start. One that already has data starts on any disk, because it may still
     /// serve reads.
     ///
     /// # Errors
-    /// The memory is below [`MEMORY_BYTES_MIN`], or a node without data has a volume below
+    /// The memory is below [`MEMORY_BYTES_MIN`], or a node without data has a disk below
     /// [`VOLUME_BYTES_MIN`].
     pub fn check(&self, has_data: bool) -> Result<(), ConfigError> {
         if self.tmpfs_bytes > 0 && self.memory_bytes.is_some_and(|bytes| bytes < MEMORY_BYTES_MIN) {
@@ -310,7 +315,7 @@ impl Config {
         MemoryPlan::new(self.host.memory_bytes, self.memory_max)
     }
 
-    /// Returns the use of this node's volume.
+    /// Returns the use of this node's disk.
     pub fn disk_plan(&self) -> DiskPlan {
         DiskPlan::new(self.host.volume_bytes, self.log_segment)
     }
@@ -327,13 +332,13 @@ impl Config {
     }
 
     /// Lowers `memory-max` to the data that fits on a tmpfs whose size the plan has chosen, so that the
-    /// eviction policy applies before the volume is full. Call this before [`Self::fit_to_host`], when the
+    /// eviction policy applies before the disk is full. Call this before [`Self::fit_to_host`], when the
     /// node starts.
     pub fn fit_to_tmpfs(&mut self) -> Option<Lowered> {
         if self.host.withheld_bytes == 0 {
             return None;
         }
-        // Unlike the measured volume, this size is the same after a restart.
+        // Unlike the measured disk size, this size is the same after a restart.
         let volume = self.host.tmpfs_bytes;
         let plan = DiskPlan::new(Some(volume), self.log_segment);
         let on_volume = whole_mib(plan.data_bytes_max(volume)).max(MEMORY_MAX_MIN);

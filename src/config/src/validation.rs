@@ -70,6 +70,7 @@ fn require(errors: &mut Vec<String>, ok: bool, message: impl Into<String>) {
 fn check_identity(config: &Config, errors: &mut Vec<String>) {
     require(errors, config.id >= 1, "--id must be at least 1, unique among the nodes, and never reused");
     require(errors, !config.data_dir.as_os_str().is_empty(), "--data-dir must not be empty");
+
     let listeners = [
         ("--http", Some(config.http)),
         ("--peer", Some(config.peer)),
@@ -84,11 +85,13 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
             errors.push(format!("{other} and {name} must differ"));
         }
     }
+
     require(
         errors,
         !config.auth || config.root_token_file.is_some(),
         "--auth yes needs --root-token-file: the root token is required to create other tokens",
     );
+
     let connections = config.resp_connections;
     require(
         errors,
@@ -113,6 +116,7 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     );
     require(errors, expect <= NODES_MAX, format!("--bootstrap-expect must be at most {NODES_MAX}"));
     require(errors, seeds <= NODES_MAX, format!("--seeds takes at most {NODES_MAX} addresses"));
+
     let groups = config.groups as usize;
     let nodes = expect.clamp(1, NODES_MAX);
     let groups_max = REPLICAS_MAX * nodes / config.replication_factor.clamp(1, nodes);
@@ -125,6 +129,7 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
             "--groups is {groups}, but must be at most {groups_max}, because a node has at most {REPLICAS_MAX} replicas"
         ),
     );
+
     let factors = 1..=NODES_MAX;
     require(
         errors,
@@ -186,6 +191,7 @@ fn check_timing(config: &Config, errors: &mut Vec<String>) {
         let [given, min, max] = [ms, *range.start(), *range.end()].map(show);
         errors.push(format!("{flag} is {given}, but must be from {min} to {max}"));
     }
+
     require(
         errors,
         heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) <= shortest,

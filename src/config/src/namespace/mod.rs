@@ -285,6 +285,7 @@ impl LoaderSettings {
                     .into(),
             ));
         }
+
         let uri: Option<hyper::Uri> = self.url_of("key").parse().ok();
         let is_address =
             uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")));
@@ -294,6 +295,7 @@ impl LoaderSettings {
                 Self::KEY
             )));
         }
+
         let longest_ms = LOAD_TIMEOUT_MAX.as_millis() as u64;
         let limits =
             [(self.timeout_ms, longest_ms), (self.absent_ttl_ms, TTL_MS_MAX), (self.refresh_ms, TTL_MS_MAX)];
