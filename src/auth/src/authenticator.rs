@@ -120,6 +120,7 @@ impl Authenticator {
             default_basis,
             disabled_commands,
         };
+
         let authenticator = Self {
             root: options.root.map(|token| Arc::new(User::root(Digest::of(token.expose().as_bytes())))),
             requires_passwords: options.requires_passwords,
@@ -136,6 +137,7 @@ impl Authenticator {
             metrics: AuthMetrics::default(),
             log: AclLog::new(options.log_max_len),
         };
+
         authenticator.install(0, &UserRegistry::default());
         authenticator
     }
@@ -236,9 +238,11 @@ impl Authenticator {
         let name = name.unwrap_or(DEFAULT_USER.as_bytes());
         let has_password = |user: &User| user.is_enabled() && user.passwords().contains(&digest);
         let is_named = |user: &User| name == user.name().as_bytes() || name == DEFAULT_USER.as_bytes();
+
         if let Some(root) = self.root.as_ref().filter(|root| has_password(root) && is_named(root)) {
             return Ok(known.sign_in(root, Basis::Root));
         }
+
         // A token cannot be guessed, so it is exempt from the limit. Otherwise a client with a stale token
         // would lock out all others behind its address.
         let token = token_id(password);
@@ -247,15 +251,17 @@ impl Authenticator {
         {
             return self.check_current(&caller, now).map(|()| caller);
         }
-        // A deleted token must not pass for the user `default` merely because that accepts any password. A
-        // cluster that has never had users accepts another cluster's token, which a mirror or a restore sends
-        // to both.
+
+        // A deleted token must not be accepted as the password of the user `default` merely because that user
+        // accepts any password. A cluster that has never had users does accept another cluster's token,
+        // because a mirror or a restore sends the same token to both clusters.
         let may_be_deleted = token.is_some() && known.version > 0;
         let is_accepted = |user: &Caller| has_password(user) || !may_be_deleted && self.is_open(user);
         let caller = known.caller_named(name).filter(is_accepted);
         if caller.as_ref().is_none_or(|caller| caller.0.basis == Basis::Registry) && !self.is_confirmed(now) {
             return Err(Denied::Unconfirmed);
         }
+
         let mut limiter = self.limiter.lock();
         if let Some(retry_after_ms) = limiter.lockout_ms(from, now.boot_ms) {
             return Err(Denied::Limited { retry_after_ms });
@@ -267,6 +273,7 @@ impl Authenticator {
             }
             return Err(Denied::Invalid);
         };
+
         self.check_current(&caller, now).map(|()| caller)
     }
 
@@ -296,7 +303,8 @@ impl Authenticator {
             return Ok(None);
         }
         let fresh = self.known.load().caller(caller.id());
-        // The client got in only because the node did not know yet that it needs a password.
+        // If the client was accepted only because this node did not yet know that a password is required, it
+        // stays authenticated only if its user turns out to need none.
         let is_justified = |fresh: &Caller| caller.0.basis != Basis::AssumedOpen || self.is_open(fresh);
         fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
     }

@@ -191,6 +191,7 @@ impl Caller {
             _ if self.is_unrestricted() => return Ok(()),
             _ => return Err(Denied::Forbidden("this operation needs a user without restrictions".into())),
         };
+
         for (key, access) in command.own_keys() {
             let access = match access {
                 Access::Reads => KeyAccess::READ,
@@ -199,6 +200,7 @@ impl Caller {
             };
             self.check_key(name, access, key)?;
         }
+
         Ok(())
     }
 

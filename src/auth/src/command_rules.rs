@@ -61,7 +61,8 @@ impl CommandRules {
             commands.all(|command| self.allows(command, None) == is_allowed)
         };
         let is_redundant = match &target {
-            // A later version may add the command, or add one to the category.
+            // A rule for a category or for a command that this version lacks is never redundant, because a
+            // later version may add that command, or add a command to the category.
             Target::Category(_) => false,
             Target::Command(name) if is_newer_command(name) => false,
             Target::Command(name) | Target::FirstArgument(name, _) => is_in_effect(name),

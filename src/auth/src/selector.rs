@@ -101,6 +101,7 @@ impl Selector {
         if rule.contains(is_separator) {
             return Err(RuleProblem::Syntax);
         }
+
         match rule.to_ascii_lowercase().as_str() {
             "allkeys" => self.add_keys(EVERY, KeyAccess::BOTH)?,
             "resetkeys" => self.keys.clear(),
@@ -128,6 +129,7 @@ impl Selector {
                 _ => return Err(RuleProblem::Syntax),
             },
         }
+
         Ok(())
     }
 

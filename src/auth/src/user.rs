@@ -159,16 +159,18 @@ impl User {
                 if index == USER_RULES_MAX {
                     return Err(RuleProblem::LongSelector);
                 }
-                // In an ACL file it would end the selector, and the following rules would apply to the root
-                // selector.
+                // In an ACL file, this parenthesis would end the selector, and the following rules would
+                // apply to the root selector.
                 if rule.ends_with(')') {
                     return Err(RuleProblem::Syntax);
                 }
                 selector.apply(rule, context)?;
             }
+
             self.selectors.push(selector);
             return Ok(());
         }
+
         match rule.to_ascii_lowercase().as_str() {
             "on" => self.is_enabled = true,
             "off" => self.is_enabled = false,
@@ -176,7 +178,8 @@ impl User {
             "resetpass" => self.passwords = Some(Vec::new()),
             "clearselectors" => self.selectors.truncate(1),
             "reset" => self.reset(context),
-            // The payload of `RESTORE` is always validated.
+            // These rules are accepted but have no effect, because the payload of `RESTORE` is always
+            // validated.
             "sanitize-payload" | "skip-sanitize-payload" => {}
             name if let Some(right) = Right::from_name(name) => _ = self.rights.insert(right),
             name if let Some(right) = name.strip_prefix("no").and_then(Right::from_name) => {
@@ -184,6 +187,7 @@ impl User {
             }
             _ => self.selectors.first_mut().ok_or(RuleProblem::Syntax)?.apply(rule, context)?,
         }
+
         Ok(())
     }
 
