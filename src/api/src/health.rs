@@ -109,12 +109,14 @@ impl GroupHealth {
         let is_caught_up =
             |node: &NodeId| view.replicas.iter().any(|replica| replica.node == *node && replica.caught_up);
         let caught_up: Vec<NodeId> = voters.iter().copied().filter(is_caught_up).collect();
+
         // A joint configuration needs a majority of each of its sets.
         let sets = if view.joint.is_empty() { std::slice::from_ref(voters) } else { &view.joint };
         let has_quorum_without = |failed: Option<NodeId>| {
             let counts = |node: &&NodeId| Some(**node) != failed && caught_up.contains(node);
             sets.iter().all(|set| 2 * set.iter().filter(counts).count() > set.len())
         };
+
         let count =
             format!("{} of {} voters caught up", caught_up.len(), voters.len().max(replication_factor));
         if view.summary.leader.is_none() || !has_quorum_without(None) {
@@ -130,8 +132,10 @@ impl GroupHealth {
                 ..Self::default()
             };
         }
+
         let essential: Vec<NodeId> =
             caught_up.iter().copied().filter(|&node| !has_quorum_without(Some(node))).collect();
+
         let mut reasons = Vec::new();
         if caught_up.len() < voters.len().max(replication_factor) {
             reasons.push(count);
@@ -147,6 +151,7 @@ impl GroupHealth {
                 reasons.push(format!("writes are slowed so that node {} can catch up", replica.node));
             }
         }
+
         let state = if reasons.is_empty() { HealthState::Available } else { HealthState::Degraded };
         let failure_tolerance = FailureTolerance::of_all(sets.iter().map(|set| {
             let working = set.iter().copied().filter(is_caught_up);
@@ -175,11 +180,13 @@ pub struct HealthView {
 }
 
 impl HealthView {
-    /// Judges a cluster by its nodes and by the health of its groups. The health that it has now is ignored.
+    /// Computes the health of a cluster from its nodes and from the health of its groups. The cluster health
+    /// that `cluster` already contains is ignored.
     pub fn of(cluster: &ClusterView) -> Self {
         let mut slots_served = 0;
         let mut tolerances = Vec::new();
         let mut by_reason: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
+
         for group in &cluster.groups {
             let Some(health) = &group.health else { continue };
             if group.id == 0 || group.slots > 0 {
@@ -192,6 +199,7 @@ impl HealthView {
                 by_reason.entry(&health.reason).or_default().push(group.id);
             }
         }
+
         let unserved = u32::from(SLOTS).saturating_sub(slots_served);
         let mut reasons = Vec::new();
         if unserved > 0 {
@@ -201,6 +209,7 @@ impl HealthView {
         reasons
             .extend(by_reason.iter().map(|(reason, groups)| format!("{}: {reason}", named("group", groups))));
         reasons.extend(cluster.consistency.mismatches.iter().map(ToString::to_string));
+
         let state = match (unserved, reasons.len()) {
             (1.., _) => HealthState::Unavailable,
             (0, 1..) => HealthState::Degraded,
