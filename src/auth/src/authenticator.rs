@@ -304,7 +304,7 @@ impl Authenticator {
         }
         let fresh = self.known.load().caller(caller.id());
         // If the client was accepted only because this node did not yet know that a password is required, it
-        // stays authenticated only if its user turns out to need none.
+        // stays authenticated only if its user really needs none.
         let is_justified = |fresh: &Caller| caller.0.basis != Basis::AssumedOpen || self.is_open(fresh);
         fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
     }
