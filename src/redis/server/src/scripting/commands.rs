@@ -132,6 +132,7 @@ pub(crate) async fn transaction(
     let deadline = Instant::now() + call.node.request_timeout();
     let mut steps = Vec::with_capacity(queued.len());
     let mut libraries = LibraryView::default();
+
     for &(context, frame) in queued {
         let work = match command_table::find(&frame[0]).map(|known| known.kind) {
             Some(CommandKind::Server(ServerCommand::Eval(variant))) => {
@@ -158,6 +159,7 @@ pub(crate) async fn transaction(
         };
         steps.push(JobStep::new(context, work));
     }
+
     let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);
     let job = ScriptJob { watched, is_transaction: true, deadline, ..job(call, caller, steps) };
     call.shared.scripts.run(call.node, Arc::new(job)).await
@@ -178,6 +180,7 @@ async fn script_call(
     arguments: &[Bytes],
 ) -> Result<ScriptCall, Value> {
     let [script, count, rest @ ..] = arguments else { return Err(Value::err("syntax error")) };
+
     let not_a_number = match variant.source {
         ScriptSource::Function => "Bad number of keys provided",
         ScriptSource::Text | ScriptSource::Sha => "value is not an integer or out of range",
@@ -187,11 +190,13 @@ async fn script_call(
         rest.split_at_checked(count)
             .ok_or_else(|| Value::err("Number of keys can't be greater than number of args"))
     });
+
     // Redis reports a missing function before a bad number of keys, but a missing script after it.
     if split.is_err() && matches!(variant.source, ScriptSource::Function) {
         libraries.resolve(call, namespace, script).await?;
     }
     let (keys, arguments) = split?;
+
     let mut is_read_only = variant.is_read_only;
     let (script, function) = match variant.source {
         ScriptSource::Text => (script_from_text(call, script)?, None),
@@ -206,6 +211,7 @@ async fn script_call(
             (library, Some(function))
         }
     };
+
     is_read_only |= script.is_read_only;
     Ok(ScriptCall { script, keys: keys.to_vec(), arguments: arguments.to_vec(), is_read_only, function })
 }

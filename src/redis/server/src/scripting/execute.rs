@@ -24,6 +24,7 @@ pub(super) fn batch(
 ) -> Result<(Box<Overlay>, Vec<JobReplies>), Value> {
     let mut all = Vec::with_capacity(jobs.len());
     let mut reply_bytes = 0;
+
     for job in jobs {
         let steps_per_limit = if job.is_transaction { job.steps.len().max(1) } else { 1 };
         let mut replies = Vec::with_capacity(job.steps.len());
@@ -33,6 +34,7 @@ pub(super) fn batch(
                 // No client sees this error: the batch's commands are retried one at a time instead.
                 return Err(Value::err("the replies are too large for one batch"));
             }
+
             let mut budget = ReplyBudget::default();
             let result;
             (overlay, result) = within_limits(job, steps, overlay, &mut budget);
@@ -42,6 +44,7 @@ pub(super) fn batch(
             if Instant::now() >= overlay.deadline() {
                 return Err(timed_out());
             }
+
             reply_bytes += budget.used_bytes();
             match result {
                 Ok(more) => replies.extend(more),
@@ -51,6 +54,7 @@ pub(super) fn batch(
                 Err(limit) => replies.push(Value::err(format_args!("{limit}. Nothing was changed"))),
             }
         }
+
         all.push(aborted.map_or(Ok(replies), Err));
     }
     Ok((overlay, all))
@@ -66,6 +70,7 @@ fn within_limits(
     let is_single_data_command =
         !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
     overlay.limit_time(!is_single_data_command);
+
     let start = overlay.savepoint();
     let mut replies = Vec::with_capacity(steps.len());
     for step in steps {
@@ -76,6 +81,7 @@ fn within_limits(
         {
             result = Err(too_large.into());
         }
+
         match overlay.check_time().and(result) {
             Ok(reply) => replies.push(reply),
             Err(limit) => {
@@ -102,16 +108,19 @@ fn execute(
             let reply = overlay.queue_message(message).map_or_else(|error| error, Value::count);
             (overlay, Ok(reply))
         }
+
         StepWork::Data(command, arguments) => {
             overlay.begin(actor, step.context, false);
             let reply = overlay.run_command(command, arguments).unwrap_or_else(|error| error);
             (overlay, Ok(reply))
         }
+
         StepWork::Script(call) => {
             overlay.begin(actor, step.context, call.is_read_only);
             if let Err(refusal) = overlay.admit_script(call.memory_policy()) {
                 return (overlay, Ok(refusal));
             }
+
             let start = overlay.savepoint();
             let time_limit = overlay.time_limit();
             let (mut overlay, result) = lua::run(call, overlay, time_limit, budget.clone());

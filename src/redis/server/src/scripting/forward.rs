@@ -98,15 +98,19 @@ pub(super) async fn run(
     let first = steps.first()?.keys.first()?;
     let group = node.group_of(first).ok().filter(|&group| !node.storage().leads(group))?;
     let (leader, _) = node.leader_of(first).filter(|(leader, _)| *leader != node.id())?;
+
     let user = job.actor.caller.as_ref().ok()?.id();
     let is_read_only = steps.iter().all(JobStep::is_read_only);
     let proposal = (!is_read_only).then(|| node.delegate(group));
-    // The leader extends the deadline of a command on large values. The call still ends if that node fails.
+
+    // The leader extends the deadline of a command on large values, so this node must wait longer too. The
+    // call still ends if the leader fails.
     let mut extended = if job.has_only_commands() {
         Deadline::on_worker(deadline, node.request_timeout())
     } else {
         Deadline::fixed(deadline)
     };
+
     // Sends only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
         let request = ForwardRequest {
@@ -114,13 +118,14 @@ pub(super) async fn run(
             users_version: node.authenticator().version(),
             namespace: context.namespace,
             is_resp3: protocol == RespVersion::Resp3,
-            // The leader gives up first, so that its refusal arrives before the deadline makes the outcome
-            // unknown.
+            // The leader times out first, so that its refusal arrives before this node's deadline makes the
+            // outcome unknown.
             timeout_ms: (deadline - KEY_WAIT_MARGIN_MAX).saturating_duration_since(Instant::now()).as_millis()
                 as u64,
             proposal: proposal.as_ref().map(|proposal| (group, proposal.tag())),
             steps: forwarded_steps(steps, with_texts)?,
         };
+
         match node.resp_bridge().send_script(leader, first, request.encode(), extended.latest()).await {
             Ok(response) => match response.first().copied() {
                 Some(UNKNOWN_SCRIPT) => continue,
@@ -135,6 +140,7 @@ pub(super) async fn run(
             Err(error) if error.outcome == Some(Outcome::Unknown) => {}
             Err(_) => return None,
         }
+
         // The writes may have been committed. The job may run again only if the group rules that out.
         extended.renew();
         return recover(proposal.as_ref()?, steps.len(), extended.at()).await;
@@ -233,12 +239,15 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let (Some(node), Ok(request)) = (shared.node(), Decoder::new(message).value::<ForwardRequest>()) else {
         return not_executed();
     };
+
+    // This node must know the users at least as well as the sender, or it could apply outdated permissions.
     if node.authenticator().version() < request.users_version {
         return not_executed();
     }
     let Ok(caller) = node.authenticator().delegated(request.user, acl::now(clock::wall_ms())) else {
         return not_executed();
     };
+
     let context = Context {
         namespace: request.namespace,
         databases: node.namespaces().databases(),
@@ -270,11 +279,13 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
         };
         steps.push(JobStep::new(context, work));
     }
+
     let deadline = Instant::now() + Duration::from_millis(request.timeout_ms);
     let actor = Actor { caller: Ok(caller), slot: None, origin: Origin::remote(Arc::downgrade(&shared)) };
     let protocol = if request.is_resp3 { RespVersion::Resp3 } else { RespVersion::Resp2 };
     let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
     let job = ScriptJob { delegator, ..ScriptJob::new(actor, steps, deadline) };
+
     // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
     match shared.scripts.run(node, Arc::new(job)).await {
         Ok(replies) => {

@@ -166,6 +166,7 @@ pub(crate) async fn run(call: &Call<'_>) -> Result<Value, Value> {
             _ => Value::OK,
         });
     }
+
     match call.arguments {
         [arg, options @ ..] if is_keyword(arg, "list") => list(call, options).await,
         [arg] if is_keyword(arg, "dump") => {
@@ -207,6 +208,7 @@ impl Change {
                 let policy = if options.is_empty() { Policy::Append } else { Policy::Replace };
                 Self::Load(compile(call, code.clone(), deadline).await?, policy)
             }
+
             [arg, payload, options @ ..] if is_keyword(arg, "restore") && options.len() < 2 => {
                 let policy = options.first().map_or(Ok(Policy::Append), restore_policy)?;
                 let payload = payload.clone();
@@ -217,6 +219,7 @@ impl Change {
                     .scripts
                     .on_worker(call.node, Owner::of(call.session), deadline, decode)
                     .await?;
+
                 let mut libraries: Vec<Library> = Vec::with_capacity(codes.len());
                 let mut text_bytes = 0;
                 for code in codes {
@@ -235,9 +238,11 @@ impl Change {
                 }
                 Self::Restore(libraries, policy)
             }
+
             [arg, name] if is_keyword(arg, "delete") => {
                 Self::Delete(String::from_utf8_lossy(name).into_owned())
             }
+
             [arg, mode @ ..] if is_keyword(arg, "flush") && mode.len() < 2 => {
                 if !mode.iter().all(|mode| is_keyword(mode, "async") || is_keyword(mode, "sync")) {
                     return Err(Value::err("FUNCTION FLUSH only supports SYNC|ASYNC option"));
@@ -260,6 +265,7 @@ impl Change {
                 return if is_deleted { Ok(()) } else { Err(Value::err("Library not found")) };
             }
         };
+
         if policy == Policy::Flush {
             all.clear(namespace);
         }
@@ -273,6 +279,8 @@ impl Change {
             }
             all.insert(namespace, library.clone());
         }
+
+        // Function names must be unique among all the libraries of a namespace.
         let mut names = BTreeSet::new();
         for (name, function) in all.of(namespace).flat_map(|library| &library.functions) {
             if !names.insert(name) {

@@ -137,6 +137,7 @@ impl Overlay {
     ) -> Box<Self> {
         let scratch = optimistic.begin_attempt(clock::wall_ms());
         let deadline = optimistic.deadline.at();
+
         Box::new(Self {
             node,
             scratch,
@@ -323,6 +324,7 @@ impl Overlay {
         if keys.is_empty() {
             return Ok(());
         }
+
         if self.read_set.len() + keys.len() > self.keys_max
             || self.copied_bytes().max(self.read_key_bytes) > SCRIPT_DATA_BYTES_MAX
         {
@@ -332,6 +334,7 @@ impl Overlay {
             );
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
+
         let is_validated = self.consistency == Consistency::Local;
         let part = if is_validated { ValuePart::Speculative } else { ValuePart::UnlessLarge };
         let read = |key: &Key| Read::new(key.clone(), self.consistency, part.clone());
@@ -341,6 +344,7 @@ impl Overlay {
             _ => self.node.read_consistent(&reads, self.deadline).await,
         };
         self.read_requests += 1;
+
         for (key, found) in keys.into_iter().zip(found) {
             let found = found.map_err(|error| match too_large {
                 Some(reply) if error.kind == ErrorKind::TooLarge => reply.clone(),
@@ -426,9 +430,11 @@ impl Overlay {
             let reply = Reply::Rejected(Rejection::OverBudget);
             return Ok(Applied { reply, time_ms: self.scratch.time_ms() });
         }
+
         if let Some(reply) = self.apply_remotely(command)? {
             return Ok(Applied { reply, time_ms: self.scratch.time_ms() });
         }
+
         let bytes_before = self.scratch.bytes();
         let reply = self.scratch.run(command);
         // A short command such as `SETRANGE` can create a large value. The decoded value of a `RESTORE` is
@@ -440,6 +446,7 @@ impl Overlay {
         if growth > self.largest_result_bytes && self.has_created_collection(command) {
             growth = std::mem::replace(&mut self.largest_result_bytes, growth);
         }
+
         if growth > prepaid_bytes {
             self.charge_write(growth - prepaid_bytes)?;
         }
@@ -481,6 +488,7 @@ impl Overlay {
             CommandKind::Server(ServerCommand::Echo) => Ok(connection::echo(&args[1..])),
             CommandKind::Server(ServerCommand::Ping) => Ok(connection::ping(&args[1..])),
             CommandKind::Server(ServerCommand::Time) => Ok(server::time(self.context.wall_ms)),
+
             CommandKind::Server(command @ (ServerCommand::Publish | ServerCommand::Spublish)) => {
                 self.charge_arguments(args)?;
                 self.messages.push(Message {
@@ -490,12 +498,14 @@ impl Overlay {
                 });
                 Ok(Value::Int(0))
             }
+
             CommandKind::Server(ServerCommand::Select) => {
                 let database = databases::parse_select(&self.context, &args[1..])?;
                 databases::check_exists(&self.node, database)?;
                 self.context.namespace = database;
                 Ok(Value::OK)
             }
+
             CommandKind::Server(command) => self.run_server(command, entry.spec, args),
         }
     }
@@ -510,14 +520,17 @@ impl Overlay {
             (None, CommandKind::Server(_)) => entry.spec,
             (None, CommandKind::Data(_)) => return Err(unknown()),
         };
+
         if !resolved.accepts_arity(args.len()) {
             return Err(Value::err("Wrong number of args calling Redis command from script"));
         }
+
         // Redis checks the arguments of XREADGROUP only after it has checked for a write.
         let is_forbidden_write = self.is_read_only && entry.spec.name == "xreadgroup";
         if !is_forbidden_write && let Some(refusal) = script_rejection(entry.spec, &args[0], &args[1..]) {
             return Err(refusal);
         }
+
         // A read-only script may be executed twice after a lost response, so it must not publish either.
         if self.is_read_only
             && (entry.spec.writes()
@@ -528,6 +541,7 @@ impl Overlay {
         {
             return Err(Value::err(READ_ONLY));
         }
+
         self.guard().check_command(entry, &self.context, args)?;
         Ok(entry)
     }
@@ -559,12 +573,14 @@ impl Overlay {
         databases::check_plan(&self.node, &context, &plan)?;
         let (called_spec, called_arguments) = called;
         self.guard().check_plan(called_spec, called_arguments, &context, &plan)?;
+
         match plan {
             Plan::Immediate(value) => Ok(value),
             Plan::Read { reads, builder } => {
                 let found = self.read_parts(&reads)?;
                 Ok(builder.build(&self.context, &mut { found }))
             }
+
             Plan::Write { commands, builder } => {
                 self.ensure_loaded(commands.iter().flat_map(Command::keys))?;
                 let prepaid_bytes = self.charge_arguments(arguments)?;
@@ -574,6 +590,7 @@ impl Overlay {
                 }
                 Ok(builder.build(&self.context, applied))
             }
+
             Plan::Pop(pops, empty_reply) => {
                 let prepaid_bytes = self.charge_arguments(arguments)?;
                 for PopPlan { command, builder } in pops {
@@ -586,6 +603,7 @@ impl Overlay {
                 }
                 Ok(empty_reply)
             }
+
             Plan::Steps(steps) => {
                 let savepoint = self.savepoint();
                 let reply = steps.run(&mut |name, arguments| self.step(called, name, &arguments));
@@ -596,6 +614,7 @@ impl Overlay {
                 }
                 reply
             }
+
             Plan::Keyspace(operation) => self.run_keyspace(operation),
             Plan::Wait(_) => Err(Value::err("This Redis command is not allowed from script")),
         }
@@ -723,20 +742,24 @@ impl Overlay {
         let mut commands = optimistic.changes_of(&self.scratch);
         optimistic.stage(&mut commands).await?;
         let deadline = optimistic.deadline.at();
+
         // The fence of a forwarded script expires, so its commit must not be arbitrarily late.
         if Instant::now() > commit_by {
             return Err(deadline_exceeded());
         }
+
         mutant!(TrustDryRuns => self.read_set.retain(|(key, _)| !self.scratch.is_omitted(key)););
         // Reads that are a snapshot need no validation, unless writes depend on them.
         let is_valid = commands.is_empty() && self.is_snapshot();
         let reads = self.read_set.iter().filter(|_| !is_valid);
         let mut watched: Vec<_> = reads.chain(watched).cloned().collect();
+
         // A forwarded script that left no record may run again, so one that only publishes must commit too.
         let lock = self.expiry_lock.take();
         if commands.is_empty() && lock.is_none() && (delegation.is_none() || self.messages.is_empty()) {
             return if watched.is_empty() { Ok(true) } else { self.validate(&watched, deadline).await };
         }
+
         if is_valid {
             // The commit needs a key by which it is routed.
             watched.extend(self.read_set.first().map(|(key, _)| (key.clone(), Condition::None)));
@@ -749,10 +772,12 @@ impl Overlay {
             allows_oom: self.memory.allows_oom(),
             unlocks,
         };
+
         let has_messages = !self.messages.is_empty();
         let (written, publication) =
             commit_order::write(&self.node, txn, latches, delegation, has_messages, deadline).await?;
         self.publication = publication;
+
         let Some(written) = optimistic.unless_conflict(written) else { return Ok(false) };
         match written.reply {
             Reply::Many(_) => Ok(true),

@@ -225,10 +225,12 @@ impl ScriptScheduler {
             Ok(replies) => return replies,
             Err(error) => error,
         };
+
         let fault = if errors::is_unknown(&error) { BatchFault::Unknown } else { BatchFault::Refused };
         if retry_size(job.steps.len(), fault).is_none() {
             return vec![error; job.steps.len()];
         }
+
         // The batch may have exceeded a limit, or one command may need an unavailable group. The outcome is
         // known to be "not applied", so retrying separately is safe.
         let mut replies = Vec::with_capacity(job.steps.len());
@@ -247,6 +249,7 @@ impl ScriptScheduler {
                 break;
             }
         }
+
         replies
     }
 
@@ -397,11 +400,14 @@ impl OptimisticWork for ScriptBatch<'_> {
         let Self { scheduler, node, jobs, .. } = *self;
         let commit_by = optimistic.deadline.last_step_at();
         let is_first = optimistic.latches.is_none();
+
+        // A batch that spans groups and has already had a conflict skips the attempt without latches.
         if is_first && *self.contention == Contention::Conflicted && node.spans_groups(&self.keys) {
             self.keys.sort_unstable();
             self.keys.dedup();
             return Ok(Attempted::Conflict(self.keys.clone()));
         }
+
         // The first attempt uses stale reads, which are usually current. This is safe because the commit
         // validates every version that was read.
         let is_read_only = jobs.iter().all(|job| job.is_read_only());
@@ -412,10 +418,12 @@ impl OptimisticWork for ScriptBatch<'_> {
         let context = jobs[0].steps[0].context;
         let keys_max = jobs.iter().map(|job| job.keys_max()).max().unwrap_or(0);
         let mut overlay = Overlay::new(node.clone(), optimistic, actor, context, consistency, keys_max);
+
         if let Some(latches) = optimistic.latches.as_ref().filter(|_| !self.expiring_hashes.is_empty()) {
             overlay.lock_expiry(&self.expiring_hashes, latches).await?;
         }
         overlay.load(std::mem::take(&mut self.keys)).await?;
+
         // Jobs that cannot write need only a snapshot, so they release the latches before they run. A script
         // that follows changing data to other keys each time never has a snapshot of them all.
         if is_read_only && self.runs < READ_ONLY_RUNS_MAX {
@@ -426,6 +434,7 @@ impl OptimisticWork for ScriptBatch<'_> {
                 return Ok(self.conflict(overlay.into_keys()));
             }
         }
+
         self.runs += 1;
         let batch = jobs.to_vec();
         // Unlike a script, a command always ends, so one on large values gets the time that it needs.
@@ -436,6 +445,7 @@ impl OptimisticWork for ScriptBatch<'_> {
         }
         let run_by = overlay.deadline();
         let owner = Owner { user: jobs[0].user_share(), is_long };
+
         // While a large result waits for memory, its thread builds no other. With latches it must not wait,
         // because the earlier results may need those keys.
         let may_wait = optimistic.latches.is_none();
@@ -446,26 +456,31 @@ impl OptimisticWork for ScriptBatch<'_> {
             Ok((overlay, results, thread))
         });
         let (mut overlay, results, thread) = executed.await?;
+
         let mut _memory = None;
         if thread.is_some() {
             let reserved = timeout_at(run_by, scheduler.results.acquire_many(owner, overlay.written_bytes()));
             _memory = Some(reserved.await.map_err(|_| timed_out())?);
         }
         drop(thread);
+
         if is_long {
             optimistic.deadline.exclude(started_at.elapsed());
         }
+
         let watched: &[_] = if let [job] = jobs { &job.watched } else { &[] };
         let delegation = forward::delegation(jobs, &results)?;
         if overlay.commit(watched, optimistic, delegation, commit_by).await? {
             let (publication, messages) = overlay.take_messages();
             return Ok(Attempted::Done(CommittedBatch { results, publication, messages }));
         }
+
         // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction aborts.
         if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline.at()).await.unwrap_or(true)
         {
             return Err(Value::NullArray.into());
         }
+
         *self.contention = Contention::Conflicted;
         if !is_read_only || self.runs >= READ_ONLY_RUNS_MAX {
             self.expiring_hashes = overlay.expiring_hashes();

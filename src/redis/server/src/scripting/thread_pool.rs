@@ -39,7 +39,7 @@ pub(super) struct WorkerPool {
 #[derive(Default)]
 struct OwnerQueue {
     shares: usize,
-    /// Each work has its deadline.
+    /// Each piece of work has its own deadline.
     waiting: VecDeque<(Instant, Work)>,
 }
 

@@ -166,6 +166,7 @@ impl Overlay {
             "a script or transaction can flush at most {SCRIPT_KEYS_MAX} keys and {SCRIPT_DATA_BYTES_MAX} bytes, \
              including the other keys that it accesses; send FLUSHDB or FLUSHALL on its own. Nothing was changed"
         ));
+
         let mut keys = Vec::new();
         for namespace in namespaces {
             let fits = self.visit_keys(namespace, &[], |page| {
@@ -176,6 +177,7 @@ impl Overlay {
                 return Err(self.fail(too_large));
             }
         }
+
         // A flush names no keys, so it is not confined to the slot of a Redis Cluster client.
         let runtime = self.runtime.clone();
         let loaded = keys.chunks(SCRIPT_FLUSH_READ_KEYS).try_for_each(|keys| -> Result<(), Value> {
@@ -183,6 +185,7 @@ impl Overlay {
             runtime.block_on(self.load_with(keys.to_vec(), Some(&too_large)))
         });
         loaded.map_err(|error| self.fail(error))?;
+
         for key in keys {
             self.apply(&Command::Delete(Delete { key, condition: Condition::None }), 0)?;
         }

@@ -41,7 +41,7 @@ impl Overlay {
         Ok(self.scratch.entry(key, part))
     }
 
-    /// Reads the [`ValuePart::UnixTime`] of a key whose deadlines were moved by `shift_ms` when it was
+    /// Reads the [`ValuePart::UnixTime`] of a key whose expiry times were moved by `shift_ms` when it was
     /// loaded. That kept its TTLs, so only its group knows the exact Unix times.
     fn read_unix_time(&mut self, key: &Key, shift_ms: i64) -> Result<Option<Entry>, Value> {
         let stored = self.runtime.clone().block_on(self.read_current(key, ValuePart::UnixTime));

@@ -57,14 +57,17 @@ impl Overlay {
         if args.len() > RESP_SERVER_ARGUMENTS_MAX {
             return Err(Value::err(format_args!("too many arguments for '{}' command", spec.name)));
         }
+
         let node = &self.node;
         let context = self.context;
         let arguments = &args[1..];
         self.check_time().map_err(Value::err)?;
         let origin = &self.actor.origin;
         let shared = origin.shared.upgrade().ok_or_else(|| Value::err("the node is shutting down"))?;
+
         let reply = self.runtime.block_on(async {
-            // A registry of its own keeps the session out of `CLIENT LIST` and the client counts.
+            // The temporary session has its own registry, which keeps it out of `CLIENT LIST` and the client
+            // counts.
             let clients = Clients::new(shared.starting.client_memory().clone());
             let client = clients.register(origin.local, origin.local);
             let mut session = Session::new(client, origin.listener_kind, &shared.config);
@@ -72,9 +75,11 @@ impl Overlay {
                 session.sign_in(caller.clone());
             }
             session.select(context.namespace);
+
             let mut call = Call { shared: &shared, node, context, session: &mut session, arguments };
             timeout_at(self.deadline, Box::pin(server::run(command, &mut call))).await
         });
+
         match reply {
             Ok(reply) => Ok(reply.unwrap_or(Value::OK)),
             Err(_) => Err(self.fail(timed_out())),
