@@ -32,12 +32,14 @@ impl Node {
                 let reads_of = |group| Some(self.inner.storage.replicas.get(group)?.reads().clone());
                 responder.send(serve_votes(body, reads_of)?);
             }
+
             rpc::WRITE => self.serve_write(from, body, responder)?,
             rpc::LATCH => {
                 let request = wire::decode(body, Decoder::value)?;
                 let requests = self.inner.requests.clone();
                 let holder = from.node;
-                // A release that overtook its request would leave the keys latched until the deadline.
+                // Latch messages are served in order, because a release that overtook its request would leave
+                // the keys latched until the deadline.
                 spawn_in_order(
                     async move { requests.coordinator.serve_latch(holder, request, responder).await },
                 );
@@ -49,9 +51,11 @@ impl Node {
             }
             rpc::JOIN_ROUND => self.inner.requests.coordinator.serve_forwarded(body, responder)?,
             rpc::PRECHECK => responder.send(self.inner.requests.coordinator.serve_precheck(body)?),
+
             rpc::METADATA => {
                 responder.send(self.inner.metadata_store.serve_copy(wire::decode(body, Decoder::value)?));
             }
+
             rpc::READ => self.serve_read(from, body, responder)?,
             rpc::FROZEN_VIEW => {
                 let (id, request) = wire::decode(body, Decoder::value)?;
@@ -61,19 +65,23 @@ impl Node {
             rpc::SHARED_READS => {
                 let groups = wire::decode(body, shared_reads::group_requests)?;
                 let requests = self.inner.requests.clone();
-                // A follower's request usually needs no waiting, and then no task either.
+                // A follower's request can usually be served without waiting, and then no task is spawned.
                 spawn_in_order(
                     async move { responder.send(requests.reader.serve_shared_reads(&groups).await) },
                 );
             }
+
             rpc::SNAPSHOT_REQUEST => self.inner.storage.serve_snapshot_request(from, body, responder)?,
+
             rpc::SCRIPT => self.serve_script(body, responder),
             rpc::SCRIPTS => self.resp_bridge().serve_scripts(wire::decode(body, Decoder::value)?, responder),
             rpc::DEFERRED_SCRIPT => {
                 self.resp_bridge().scripts.serve_deferred(wire::decode(body, Decoder::value)?, responder);
             }
+
             rpc::PUBSUB_QUERY => self.serve_pubsub_query(body, responder),
             rpc::BROADCAST => responder.send(self.resp_bridge().receive_broadcast(from.node, body)?),
+
             rpc::MIRROR_VIEW => {
                 let (view_id, start) = wire::decode(body, Decoder::value)?;
                 let requests = self.inner.requests.clone();
@@ -90,6 +98,7 @@ impl Node {
                     responder.send(Bytes::new());
                 });
             }
+
             other => return Err(DecodeError::Unknown { what: "service", value: other.into() }),
         }
         Ok(())

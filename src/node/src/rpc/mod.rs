@@ -30,9 +30,9 @@ pub(crate) const PUBSUB_QUERY: Service = 23;
 pub(crate) const LATCH: Service = 20;
 /// Queries whether the receiver is coordinating a cross-group transaction.
 pub(crate) const TXN_IS_ACTIVE: Service = 22;
-/// Adds a cross-group write to the receiver's next round.
+/// Adds a cross-group write to the receiver's next commit round.
 pub(crate) const JOIN_ROUND: Service = 39;
-/// Queries the leader of a group for the requests that would make a round fail.
+/// Queries the leader of a group for the requests that would make a commit round fail.
 pub(crate) const PRECHECK: Service = 40;
 /// Requests the receiver's copy of the cluster metadata, if it is newer than a version.
 pub(crate) const METADATA: Service = 45;
@@ -66,7 +66,7 @@ pub(crate) const SNAPSHOT_REQUEST: Service = 28;
 
 /// Encodes a message as JSON.
 pub fn json<T: Serialize>(value: &T) -> Bytes {
-    // Plain data with string keys: serialising it cannot fail.
+    // The messages contain only data, and their maps have string keys, so serialising cannot fail.
     serde_json::to_vec(value).expect("plain data serialises").into()
 }
 

@@ -155,15 +155,19 @@ impl Broadcasts {
     ) -> Result<Bytes, DecodeError> {
         let mut input = Decoder::new(batch);
         let BatchHeader { stream, first, dropped_ms } = input.value()?;
-        // No subscriber of this process is waiting for an older message.
+
+        // Messages that are older than this process are skipped, because none of its subscribers existed when
+        // they were published.
         let uptime_ms = age_ms(self.started_at);
         let started_at = Instant::now();
+
         // The lock keeps a batch that was sent again from overtaking the original.
         let mut expected = self.expected.lock();
         let (known_stream, next) = expected.entry(from).or_insert((stream, 0));
         if *known_stream != stream {
             (*known_stream, *next) = (stream, 0);
         }
+
         if first > *next
             && dropped_ms.is_some_and(|age_ms| age_ms <= uptime_ms)
             && let Some(redis) = redis
@@ -175,6 +179,7 @@ impl Broadcasts {
             redis.disconnect_subscribers();
         }
         *next = first.max(*next);
+
         let mut results = Vec::new();
         let mut number = first;
         while input.remaining() > 0 && (number == first || started_at.elapsed() < BROADCAST_TIME_SLICE) {
@@ -213,11 +218,12 @@ impl Broadcasts {
 
     async fn drain_outbox(self: Arc<Self>, peer: NodeId) {
         loop {
-            // The timeout notices that the peer was removed.
+            // The wait has a timeout, so that this task notices if the peer is removed from the cluster.
             let alive = self.requests.router.await_health(peer, |health| !is_absent(health));
             let is_alive = timeout(REQUEST_TIMEOUT_DEFAULT, alive).await.is_ok();
             let is_member =
                 self.requests.router.metadata().is_some_and(|metadata| metadata.nodes.contains_key(&peer));
+
             let (first, batch) = {
                 let mut outboxes = self.outboxes.lock();
                 if !is_member || self.requests.router.storage.replicas.is_stopping() && !is_alive {
@@ -233,6 +239,7 @@ impl Broadcasts {
                 }
                 (outbox.first, outbox.encode_batch())
             };
+
             let within = with_transfer_time(REQUEST_TIMEOUT_DEFAULT, batch.len());
             match self.requests.router.call_unless_failed(peer, rpc::BROADCAST, batch, within).await {
                 Ok(response) => {
