@@ -8,8 +8,8 @@ use rand::seq::SliceRandom;
 
 use super::command::{Command, KEYS, KeyId, LISTS, LONG_TTL_MS, STRINGS};
 
-/// The commands that a round concentrates on. With all of them at once, few would meet on the same key in
-/// time.
+/// The kind of commands that a round of the workload concentrates on. If every round used all kinds, few
+/// commands would access the same key at the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mix {
     /// Writes and reads of several strings at once.
@@ -181,21 +181,26 @@ impl Generator {
             mix => mix,
         };
         let key = self.random.random_range(STRINGS);
+
         match (mix, self.random.random_range(0..10)) {
             (Mix::Transactions, 0..5) => Command::MSet(self.keys(STRINGS), self.value()),
             (Mix::Transactions, 5) => Command::MSetNx(self.keys(STRINGS), self.value()),
             (Mix::Transactions, 6) | (Mix::Caching, 0..2) => Command::Del(self.keys(STRINGS)),
             (Mix::Transactions, _) => Command::MGet(self.keys(STRINGS)),
+
             (Mix::Sequences, 0..2) => Command::Set { key, value: self.value(), ttl_ms: None },
             (Mix::Sequences | Mix::Scripts, _) => Command::Append(key, self.value()),
+
             (Mix::Caching, 2) => Command::Del(vec![key]),
             (Mix::Caching, 3..6) => Command::Absent(key),
             (Mix::Caching, 6 | 7) => Command::SetTagged(key, self.value()),
             (Mix::Caching, _) => Command::Get(key),
+
             (Mix::Queues, 0..3) => Command::Push(self.random.random_range(LISTS), self.value()),
             (Mix::Queues, 3..6) => self.move_element(false),
             (Mix::Queues, 6..9) => Command::Pop { keys: self.keys(LISTS), blocks: false },
             (Mix::Queues, _) => Command::Range(self.random.random_range(LISTS)),
+
             (Mix::Burst, _) => Command::MSet(STRINGS.collect(), self.value()),
             (Mix::Relay, choice) => match self.last_list.take() {
                 Some(from) => {
@@ -210,6 +215,7 @@ impl Generator {
                 }
                 None => Command::Pop { keys: LISTS.collect(), blocks: false },
             },
+
             (Mix::Everything, 0..3) => {
                 Command::Set { key, value: self.value(), ttl_ms: Some(self.random.random_range(5..80)) }
             }

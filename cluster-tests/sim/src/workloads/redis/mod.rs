@@ -141,13 +141,16 @@ impl RedisWorkload {
             subscriber: Task::default(),
             next_round_ns: 0,
         };
+
         sim.until("every node can serve", SERVED_WITHIN_NS, Cluster::all_ready)?;
         if limit == CacheLimit::Namespace {
             workload.set_quota(sim, Some(QUOTA_BYTES))?;
         }
+
         // A round without clients ends when the caches have connected and loaded its keys.
         workload.shared.lock().add_round(Rules::default());
         workload.check(sim)?;
+
         let mut mixes = Mix::ALL;
         mixes.shuffle(&mut workload.random);
         for mix in mixes {
