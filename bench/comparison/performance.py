@@ -5,7 +5,7 @@ from contextlib import nullcontext
 
 from . import Failure
 from .pauses import PauseDetector
-from .workloads import WORKLOADS
+from .workloads import CACHE, WORKLOADS
 
 SETTLE_S_MAX, SETTLE_INTERVAL_S = 3, 0.1
 # Heartbeats keep an idle server well below this share of a core, and a snapshot or an AOF rewrite exceeds it.
@@ -15,7 +15,8 @@ IDLE_CORES_MAX = 0.12
 def measure(machines, clients, system, workloads):
     """Starts the system, and yields the name and the metrics of each workload that it supports."""
     system.start()
-    clients.fill(system)
+    if set(workloads) - CACHE.keys():
+        clients.fill(system)
     detector = PauseDetector(machines)
     for name, workload in WORKLOADS.items():
         if name in workloads and workload.supports(system):

@@ -28,8 +28,10 @@ WARMUP_S = 1
 # So many that a key expires before it is written again, whatever the throughput.
 WRITTEN_KEYS = 100_000_000
 IDLE_S = 2
-# The workload of the Go client, which has keys of its own and needs no quorate-bench.
+# The workload of the Go client, which has keys of its own.
 DISCOVERY = "discovery"
+# These workloads need neither quorate-bench nor the keys that it writes first.
+WITHOUT_GENERATOR = {DISCOVERY, "set-per-node", "set-by-slot"}
 
 
 def cpu_percent(cores, nodes):
@@ -58,6 +60,18 @@ def generated(clients, system, read_ratio, protocol="protocol"):
     options = ["--no-fill", "--connections", CONNECTIONS * len(system.hosts), "--read-ratio", read_ratio]
     row = clients.load(system, getattr(system, protocol), options, clients.duration_s, expiring=read_ratio < 1)["all"]
     return metrics(clients, row["per_second"], row["p50_us"] / 1000, row["p99_us"] / 1000)
+
+
+def set_per_node(clients, system):
+    """Runs a valkey-benchmark for each node. It reports no latency, because their percentiles cannot be combined."""
+    options = ["-p", system.port, "-r", WRITTEN_KEYS, "-d", VALUE_BYTES, "-c", CONNECTIONS, "--warmup", WARMUP_S]
+    processes = []
+    for seed, host in enumerate(system.hosts, 1):
+        command = ["SET", KEY, "__data__", "PX", TTL_MS]
+        processes.append(clients.start_benchmark(f"benchmark-{seed}", [*options, "-h", host, "--seed", seed], command))
+
+    per_second = sum(float(clients.finish_benchmark(process)["rps"]) for process in processes)
+    return {"per_second": per_second, "requests": per_second * (clients.duration_s + WARMUP_S)}
 
 
 def set_by_slot(clients, system):
@@ -102,6 +116,9 @@ WORKLOADS = {
     "http": at_any_node("HTTP, 10 % writes", read_ratio=0.9, protocol="http_protocol"),
     DISCOVERY: Workload("Go client with discovery, 10 % writes", with_discovery, lambda system: system.has_discovery),
     "set": at_any_node("Writes", read_ratio=0),
+    "set-per-node": Workload(
+        "Writes from a client for each node", set_per_node, lambda system: system.protocol == "resp"
+    ),
     "set-by-slot": by_slot("Writes by slot", set_by_slot),
 }
 
@@ -113,7 +130,7 @@ def sample_name(workload, nodes):
 def measure(machines, clients, system, workloads, percent):
     """Starts the system, and yields the name and the metrics of its idle time and of each workload that it supports."""
     system.start()
-    if set(workloads) - {DISCOVERY}:
+    if set(workloads) - WITHOUT_GENERATOR:
         clients.fill(system)
     if DISCOVERY in workloads and system.has_discovery:
         run_go_client(clients, system, ["-fill"], OVERRUN_S_MAX + clients.keys / FILL_KEYS_PER_SECOND_MIN)

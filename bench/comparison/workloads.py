@@ -82,8 +82,13 @@ class Clients:
 
     def benchmark(self, options, command):
         """Runs valkey-benchmark, and returns its results by the names of its CSV columns."""
+        return self.finish_benchmark(self.start_benchmark("benchmark", options, command))
+
+    def start_benchmark(self, name, options, command):
         options = [*options, "--duration", self.duration_s, "--csv", "--"]
-        process = self.machine.start("benchmark", "valkey-benchmark", *options, *command)
+        return self.machine.start(name, "valkey-benchmark", *options, *command)
+
+    def finish_benchmark(self, process):
         # In cluster mode, a list of the nodes precedes the table.
         lines = [line for line in process.finish(self.duration_s + OVERRUN_S_MAX).splitlines() if line.startswith('"')]
         row = next(csv.DictReader(lines), {})
