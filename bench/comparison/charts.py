@@ -20,7 +20,7 @@ FAILOVER_LABEL_WIDTH = 195
 # Okabe-Ito palette, which is colour-blind safe.
 STYLE = """
 text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
-.heading { font-weight: 600 } .note { font-size: 12px; fill: #59636e }
+.lead { font-size: 16px; font-weight: 600 } .heading { font-weight: 600 } .note { font-size: 12px; fill: #59636e }
 .page { fill: #ffffff; stroke: #d1d9e0 } line { stroke: #d1d9e0 }
 .quorate { fill: #0072b2 } .valkey { fill: #e69f00 } .etcd { fill: #009e73 }
 @media (prefers-color-scheme: dark) {
@@ -31,11 +31,23 @@ text { font: 13px "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 
 
 class Chart:
-    def __init__(self, title, systems, value_width=VALUE_WIDTH, label_width=LABEL_WIDTH, headings=None):
-        """`headings` has the lines above each column. By default, they are a system's product and its setting."""
+    def __init__(self, title, systems, value_width=VALUE_WIDTH, label_width=LABEL_WIDTH, headings=None, lead=None):
+        """`headings` has the lines above each column. By default, they are a system's product and its setting.
+
+        `lead` is a headline and a sentence at the top, for a condition without which the bars would mislead.
+        """
         self.title, self.systems, self.value_width, self.label_width = title, systems, value_width, label_width
         self.column_width = (WIDTH - 2 * MARGIN - label_width) // len(systems)
         self.elements, self.y = [], MARGIN + 12
+
+        if lead:
+            headline, explanation = lead
+            self.text(MARGIN, headline, "lead", below=2)
+            self.y += ROW_HEIGHT
+            self.text(MARGIN, explanation)
+            self.rule()
+            self.y += ROW_HEIGHT
+
         headings = headings or [system.split(", ", 1) for system in systems]
         for column, (product, *settings) in enumerate(headings):
             self.text(self.left(column), product, "heading")
@@ -111,17 +123,25 @@ def table_rows(record, table, rows, systems, label):
     return [(row.title, [cell(system, row) for system in systems]) for row in rows]
 
 
-def source(record):
+def shows(systems, product):
+    return any(system.startswith(product) for system in systems)
+
+
+def source(record, systems):
+    """Names the date, the machine and the versions of `systems`. Quorate's commit is that of the measured binary."""
     header = record.header
     cores = header["machines"][0]["cores"]
     shared = f"all servers and clients share {cores} cores"
     placement = f"separate machines with {cores} cores" if header["separate_machines"] else shared
-    rivals = ", ".join(
-        f"{name} {header['versions'][name]}" for name in ("etcd", "Valkey") if name in header["versions"]
+
+    # A version of Quorate has the form "0.1.0, commit 0123456789ab, profile dist".
+    versions = header["versions"]
+    builds = dict.fromkeys(
+        version.partition(", ")[2] for name, version in versions.items() if name.startswith("Quorate")
     )
-    builds = [version for name, version in header["versions"].items() if name.startswith("Quorate")]
-    profiles = " and ".join(dict.fromkeys(build.rpartition("profile ")[2] for build in builds))
-    return f"bench/compare on {header['date'][:10]} at {header['commit']}, {profiles} build, {rivals}; {placement}."
+    products = [f"Quorate ({build})" for build in builds]
+    products += [f"{name} {versions[name]}" for name in ("etcd", "Valkey") if name in versions and shows(systems, name)]
+    return f"Measured on {header['date'][:10]} with {', '.join(products)}; {placement}."
 
 
 def milliseconds(value):
@@ -146,6 +166,18 @@ def throughput_rows(record):
     return [replace(row, title=f"{row.title} (worst)") if row == worst else row for row in rows]
 
 
+def shared_cores_lead(record):
+    """Explains why a larger cluster is slower on one machine. Returns None if each server had its own."""
+    if record.header["separate_machines"]:
+        return None
+    cores = record.header["machines"][0]["cores"]
+    return (
+        f"Fixed CPU time: every cluster has the same {cores} cores, however many nodes it has",
+        "More nodes add no CPU time here, but forward more requests and form smaller batches. A larger cluster can "
+        "therefore be slower.",
+    )
+
+
 def performance(record, profile):
     """Returns the chart of throughput and latency in one profile, or None if the record has no throughput."""
     record = record.of_profile(profile)
@@ -154,19 +186,24 @@ def performance(record, profile):
         return None
     rates = throughput_rows(record)
     latencies = tables.LATENCIES.measured_rows(record)
-    chart = Chart(f"Throughput and latency of Quorate, etcd and Valkey, in the {profile} profile", systems)
+
+    title = f"Throughput and latency of Quorate, etcd and Valkey, in the {profile} profile"
+    chart = Chart(title, systems, lead=shared_cores_lead(record))
     heading = f"Requests per second from {CONNECTIONS} connections (higher is better)"
     chart.section(heading, table_rows(record, tables.RATES, rates, systems, thousands))
     heading = f"Latency at {record.header['settings']['rate']:,} requests per second (lower is better)"
     chart.section(heading, table_rows(record, tables.LATENCIES, latencies, systems, milliseconds), shared_scale=True)
+
+    servers = "All but the single Valkey" if NO_PERSISTENCE in systems else "All systems"
+    protocol = " etcd always uses gRPC." if shows(systems, "etcd") else ""
     is_marked = any(tables.pause_mark(record, system, row) for system in systems for row in latencies)
     return chart.svg(
         [
             f"{profile.capitalize()} disk and network, with {tables.conditions(record, profile)}. "
             "Each throughput has its own scale.",
-            "All but the single Valkey acknowledge a write when two servers have it on disk. etcd always uses gRPC.",
+            f"{servers} acknowledge a write when two servers have it on disk.{protocol}",
             *([f"{tables.PAUSE_MARK} Pauses of the machine affected this percentile."] if is_marked else []),
-            source(record),
+            source(record, systems),
         ]
     )
 
@@ -187,13 +224,18 @@ def failover(record):
         chart.section(
             heading, table_rows(record, table, table.measured_rows(record), systems, label.format), shared_scale=True
         )
+
+    partition = "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost."
     return chart.svg(
         [
             f"Lower is better. ioredis in Sentinel mode, or Quorate's Node.js client, sends {WRITES_PER_SECOND} writes "
             "per second to the node that fails.",
-            "A partitioned Valkey primary hardly pauses, because it keeps acknowledging writes that are then lost.",
-            source(record),
-            *(f"{later_columns(record, run, systems)}: {source(run)}" for run in record.later_runs()),
+            *([partition] if shows(systems, "Valkey") else []),
+            source(record, systems),
+            *(
+                f"{later_columns(record, run, systems)}: {source(run, run.header['systems'])}"
+                for run in record.later_runs()
+            ),
         ]
     )
 
@@ -211,13 +253,27 @@ def throughput_by_nodes(record, profile):
     rates = tables.scaling_tables(record)[0]
     if not (systems := rates.systems(record)):
         return None
-    chart = Chart("Throughput by number of nodes, with the same CPU limit for each", systems, SCALING_VALUE_WIDTH)
+
+    settings = record.header["settings"]
+    percent = settings["cpu_percent"]
+    lead = (
+        f"Growing CPU time: each node brings its own {percent} % of a core, as a further machine would",
+        "A larger cluster has more CPU time here, so it can be faster. The limit is low, so compare the multiples "
+        "rather than the rates.",
+    )
+    title = "Throughput by number of nodes, with the same CPU limit for each"
+    chart = Chart(title, systems, SCALING_VALUE_WIDTH, lead=lead)
+
     measured = {row.workload for row in rates.measured_rows(record)}
     for name, workload in scaling.WORKLOADS.items():
-        rows = [row for row in tables.scaling_rows(record, "", name, "per_second") if row.workload in measured]
+        rows = [
+            replace(row, title=f"{row.title}, {nodes * percent / 100:.2f} cores in total")
+            for nodes, row in zip(settings["nodes"], tables.scaling_rows(record, "", name, "per_second"))
+            if row.workload in measured
+        ]
         heading = f"{workload.title}: requests per second (higher is better)"
         chart.section(heading, table_rows(record, rates, rows, systems, thousands), shared_scale=True)
-    return chart.svg([*tables.scaling_notes(record), source(record)])
+    return chart.svg([*tables.scaling_notes(record), source(record, systems)])
 
 
 def write(record, directory):

@@ -114,11 +114,14 @@ def is_scaling(record):
 
 
 def scaling_notes(record):
+    """Returns the conditions of the scaling experiment. They mention only the systems that were measured."""
     settings = record.header["settings"]
+    has_etcd = any(system.startswith("etcd") for system in record.systems())
+    acknowledge = "Quorate and etcd acknowledge" if has_etcd else "Quorate acknowledges"
     notes = [
         f"Each server is limited to {settings['cpu_percent']} % of a core. There are {CONNECTIONS} concurrent requests "
-        f"for each node. Writes expire after {scaling.TTL_MS} ms, except in etcd.",
-        "Quorate and etcd acknowledge a write when a majority has it on disk.",
+        f"for each node. Writes expire after {scaling.TTL_MS} ms{', except in etcd' if has_etcd else ''}.",
+        f"{acknowledge} a write when a majority has it on disk.",
     ]
     if any(system.startswith("Valkey") for system in record.systems()):
         notes[1] += " Valkey Cluster does not wait for its replicas, and needs a multiple of three nodes."
