@@ -12,7 +12,7 @@ use quorate_api::error::{Error, ErrorKind};
 
 use crate::problem::ApiResult;
 use crate::response::ascii;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Open;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -52,17 +52,17 @@ const FILES: &[(&str, &[u8])] = files! {
 
 /// All links are relative, so that a proxy can serve the console under a path prefix. Those of the page are
 /// therefore right for only one of its paths, to which the others redirect.
-pub(crate) fn routes() -> Vec<Route> {
+pub(crate) fn routes() -> Vec<HttpRoute> {
     let redirect = |path, to: &'static str| {
         let handler = move || async move { Redirect::temporary(to) };
-        Route::get(path, Open, handler).while_starting(get(handler))
+        HttpRoute::get(path, Open, handler).while_starting(get(handler))
     };
     vec![
         redirect("/", "console"),
         redirect("/console/", "../console"),
         redirect("/console/index.html", "../console"),
-        Route::get("/console", Open, page).while_starting(get(page)),
-        Route::get("/console/{file}", Open, file).while_starting(get(file)),
+        HttpRoute::get("/console", Open, page).while_starting(get(page)),
+        HttpRoute::get("/console/{file}", Open, file).while_starting(get(file)),
     ]
 }
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::problem::ApiError;
 use crate::query_string::Query;
 use crate::route::parameters::TIMEOUT;
-use crate::route::{Input, JSON, OCTETS, Route, Schema, ToSchema};
+use crate::route::{HttpRoute, Input, JSON, OCTETS, Schema, ToSchema};
 use crate::{AppState, key_path, request_body};
 
 /// What the router has established about a request. It is stored in the request's extensions.
@@ -77,7 +77,7 @@ impl FromRequestParts<AppState> for DataRequest {
 }
 
 impl Input for DataRequest {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         AdminRequest::declare(route).errors(&[QueueFull, Moving])
     }
 }
@@ -111,7 +111,7 @@ impl FromRequestParts<AppState> for AdminRequest {
 }
 
 impl Input for AdminRequest {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         route.params(&[&TIMEOUT]).errors(&[BadRequest, Internal, NoLeader, NotReady, Timeout])
     }
 }
@@ -144,7 +144,7 @@ macro_rules! path_extractor {
         }
 
         impl Input for $extractor {
-            fn declare(route: Route) -> Route {
+            fn declare(route: HttpRoute) -> HttpRoute {
                 route.errors(&[$kind])
             }
         }
@@ -217,7 +217,7 @@ impl FromRequestParts<AppState> for RequestBody {
 }
 
 impl Input for RequestBody {
-    fn declare(mut route: Route) -> Route {
+    fn declare(mut route: HttpRoute) -> HttpRoute {
         route.has_body = true;
         route.description.body = Some(OCTETS);
         route.errors(&[TooLarge, MediaType])
@@ -236,7 +236,7 @@ impl<T: DeserializeOwned> FromRequestParts<AppState> for JsonBody<T> {
 }
 
 impl<T: DeserializeOwned + ToSchema + Send + 'static> Input for JsonBody<T> {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         let mut route = OptionalJsonBody::<T>::declare(route);
         route.description.requires_body = true;
         route
@@ -256,7 +256,7 @@ impl<T: DeserializeOwned> FromRequestParts<AppState> for OptionalJsonBody<T> {
 }
 
 impl<T: DeserializeOwned + ToSchema + Send + 'static> Input for OptionalJsonBody<T> {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         let mut route = RequestBody::declare(route);
         route.description.body = Some((JSON, Schema::of::<T>()));
         route

@@ -14,7 +14,7 @@ use quorate_primitives::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use crate::AppState;
 use crate::extract::DataRequest;
 use crate::problem::{ApiError, ApiResult, bad_request};
-use crate::route::{Input, Route, parameters};
+use crate::route::{HttpRoute, Input, parameters};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const VALID_UNTIL: HeaderName = HeaderName::from_static("x-quorate-valid-until-ms");
@@ -39,7 +39,7 @@ impl FromRequestParts<AppState> for Idempotency {
 }
 
 impl Input for Idempotency {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         route.params(&[&parameters::IDEMPOTENCY_KEY, &parameters::VALID_UNTIL]).errors(&[
             ErrorKind::InvalidValue,
             ErrorKind::RequestExpired,
@@ -49,7 +49,7 @@ impl Input for Idempotency {
 }
 
 /// Returns whether a request has an idempotency key that its route accepts.
-pub(crate) fn is_idempotent(route: &Route, request: &Parts) -> bool {
+pub(crate) fn is_idempotent(route: &HttpRoute, request: &Parts) -> bool {
     !request.method.is_safe()
         && request.headers.contains_key(IDEMPOTENCY_KEY)
         && route.accepts_header(IDEMPOTENCY_KEY.as_str())

@@ -29,7 +29,7 @@ use crate::route::headers::{HIT_HEADERS, LOCATION, WRITTEN_HEADERS};
 use crate::route::parameters::{
     CONSISTENCY, FILL_LEASE, FILL_TOKEN, IF_ABSENT, IF_MATCH, IF_NONE_MATCH, MAX_STALENESS, REFRESH, WAIT,
 };
-use crate::route::{Input, Route, parameters};
+use crate::route::{HttpRoute, Input, parameters};
 use crate::write_request::WriteOperation;
 use crate::{AppState, etag, fill_lease, idempotency, key_path, response};
 
@@ -103,7 +103,7 @@ impl KeyRequest {
         Ok(Self { target: resolve_key(node, data_path.namespace, &data_path.key)?, query, deadline, caller })
     }
 
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         DataRequest::declare(route)
             .params(&[&parameters::KEY, &parameters::ROUTE])
             .response(
@@ -145,7 +145,7 @@ impl FromRequestParts<AppState> for KeyRead {
 }
 
 impl Input for KeyRead {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         KeyRequest::declare(route)
             .params(&[&CONSISTENCY, &MAX_STALENESS, &IF_NONE_MATCH, &FILL_LEASE, &WAIT, &REFRESH])
             .response(304, "The client's cached version is current", HIT_HEADERS, &[])
@@ -172,7 +172,7 @@ impl FromRequestParts<AppState> for KeyWrite {
 }
 
 impl Input for KeyWrite {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         use ErrorKind::{DiskFull, InvalidValue, QuotaExceeded, StaleFence, VersionMismatch};
         let route = Idempotency::declare(KeyRequest::declare(route))
             .params(&[&IF_MATCH, &parameters::FENCE, &FILL_TOKEN])

@@ -47,7 +47,7 @@ use quorate_cluster::ClusterNode;
 pub use handlers::{openapi, routes};
 pub use listener::{ServedRoutes, serve, serve_with_grace_period};
 pub use response::{entry_json, write_exported};
-pub use route::{Route, RouteAccess};
+pub use route::{HttpRoute, RouteAccess};
 pub use value_encoding::json_value;
 
 #[cfg(feature = "simulation")]

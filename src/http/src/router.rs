@@ -28,7 +28,7 @@ use crate::handlers::{health, routes};
 use crate::idempotency::{self, OverRateLimit};
 use crate::middleware::{auth, inputs};
 use crate::problem::{ApiError, ApiResult};
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 use crate::{AppState, key_path};
 
 /// Builds the router of a started node.
@@ -65,7 +65,7 @@ pub(crate) fn startup_router(starting: Starting) -> Router {
 /// A route at one of its patterns.
 #[derive(Clone, Copy)]
 struct Endpoint {
-    route: &'static Route,
+    route: &'static HttpRoute,
     pattern: &'static str,
 }
 

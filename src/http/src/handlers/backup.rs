@@ -31,7 +31,7 @@ use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
 use crate::route::RouteAccess::{Admin, Keys};
 use crate::route::parameters::REPLACE;
-use crate::route::{OCTETS, Route};
+use crate::route::{HttpRoute, OCTETS};
 
 /// The result of an import. Expired entries are not counted.
 #[derive(Serialize)]
@@ -45,9 +45,9 @@ struct ImportedView {
     value_bytes_max: u64,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::post("/v1/backup", Admin, backup)
+        HttpRoute::post("/v1/backup", Admin, backup)
             .named("backUp", "Stream a point-in-time backup of all keys")
             .details(
                 "If the request body is the header of a full backup, the response is an incremental backup \
@@ -55,16 +55,16 @@ pub(super) fn routes() -> Vec<Route> {
             )
             .response(200, "The backup", &[], &[OCTETS])
             .errors(&[Conflict, OperationRunning]),
-        Route::get("/v1/backup/schedule", Admin, show)
+        HttpRoute::get("/v1/backup/schedule", Admin, show)
             .named("showBackupSchedule", "Show the backup schedule")
             .returns::<BackupSchedule>("The schedule")
             .errors(&[Miss]),
-        Route::put("/v1/backup/schedule", Admin, set)
+        HttpRoute::put("/v1/backup/schedule", Admin, set)
             .named("scheduleBackups", "Set the backup schedule")
             .example(r#"{"location": "s3://backups/cache", "every_ms": 3600000, "keep_ms": 604800000}"#)
             .returns::<BackupSchedule>("The schedule")
             .errors(&[InvalidValue, Conflict, OperationRunning]),
-        Route::delete("/v1/backup/schedule", Admin, delete)
+        HttpRoute::delete("/v1/backup/schedule", Admin, delete)
             .named("unscheduleBackups", "Disable scheduled backups")
             .response(204, "Scheduled backups are disabled", &[], &[])
             .errors(&[Conflict, OperationRunning]),
@@ -103,17 +103,17 @@ async fn delete(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(super) fn import_routes() -> Vec<Route> {
+pub(super) fn import_routes() -> Vec<HttpRoute> {
     const IMPORT_ERRORS: &[ErrorKind] = &[BadKey, InvalidValue, QuotaExceeded, DiskFull];
 
     vec![
-        Route::post("/v1/import/{ns}", Keys, import)
+        HttpRoute::post("/v1/import/{ns}", Keys, import)
             .named("importEntries", "Import entries from a backup or from another store")
             .details("Existing keys are left unchanged unless `replace` is set.")
             .params(&[&REPLACE])
             .returns::<ImportedView>("The numbers of keys written and skipped")
             .errors(IMPORT_ERRORS),
-        Route::post("/v1/import/{ns}/chunks", Keys, import_chunk)
+        HttpRoute::post("/v1/import/{ns}/chunks", Keys, import_chunk)
             .named("importChunk", "Import one chunk of a large value")
             .details(
                 "The key is written after the last chunk. A chunk may be repeated, also at another node. After a \
@@ -123,12 +123,12 @@ pub(super) fn import_routes() -> Vec<Route> {
             .returns::<ImportedView>("The numbers of keys written and skipped")
             .errors(IMPORT_ERRORS)
             .errors(&[Conflict]),
-        Route::post("/v1/import/{ns}/versions", Keys, raise_versions)
+        HttpRoute::post("/v1/import/{ns}/versions", Keys, raise_versions)
             .named("raiseVersions", "Make all future versions greater than those of any earlier cluster")
             .details("A restore begins with this, so that no earlier ETag matches a different value.")
             .response(204, "Every group has raised its version", &[], &[])
             .errors(IMPORT_ERRORS),
-        Route::post("/v1/import/{ns}/functions", Admin, import_functions)
+        HttpRoute::post("/v1/import/{ns}/functions", Admin, import_functions)
             .resolves_names(true)
             .named("importFunctions", "Load or delete function libraries")
             .details(

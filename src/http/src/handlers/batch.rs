@@ -35,7 +35,7 @@ use crate::problem::{ApiResult, Problem, bad_request};
 use crate::query_string::Query;
 use crate::response::{Body, KeyResponse, NamespacedKey, ResponseMeta, json};
 use crate::route::parameters::{CONSISTENCY, MAX_STALENESS, PREVIEW, VALUES};
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::{decode_base64, encode_base64};
 use crate::write_request::OperationFields;
 use crate::{AppState, idempotency, request_body, response};
@@ -118,13 +118,13 @@ struct Results {
     results: Vec<Box<RawValue>>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     let example = r#"{"operations": [
         {"op": "set", "key": "user:42", "value": "Ann", "ttl_ms": 30000},
         {"op": "incr", "key": "visits", "by": 1, "init": 0},
         {"op": "get", "key": "user:42"}]}"#;
     vec![
-        Route::post("/v1/batch", RouteAccess::Keys, batch)
+        HttpRoute::post("/v1/batch", RouteAccess::Keys, batch)
             // The handler repeats single operations instead.
             .resolves_names(false)
             .named("batch", "Execute independent operations on any keys, in order")

@@ -16,7 +16,7 @@ use crate::extract::{AdminRequest, JsonBody, NodePath, OptionalJsonBody, Request
 use crate::problem::{ApiResult, bad_request};
 use crate::request_body::UniqueFields;
 use crate::response::json;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Admin;
 use crate::route::parameters::{HISTORY_NODE, REPLICATION_FACTOR};
 
@@ -78,43 +78,43 @@ struct Events {
     events: Vec<Event>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/cluster", Admin, show).named("showCluster", "Show the cluster").returns::<ClusterView>("The cluster"),
-        Route::post("/v1/cluster/init", Admin, init)
+        HttpRoute::get("/v1/cluster", Admin, show).named("showCluster", "Show the cluster").returns::<ClusterView>("The cluster"),
+        HttpRoute::post("/v1/cluster/init", Admin, init)
             .named("initCluster", "Bootstrap a cluster from this node and its peers")
             .details("If the cluster already exists, nothing changes and the response has `created: false`.")
             .returns::<InitResponse>("The cluster exists")
             .errors(&[Conflict]),
-        Route::get("/v1/cluster/rebalance", Admin, rebalancing)
+        HttpRoute::get("/v1/cluster/rebalance", Admin, rebalancing)
             .named("showRebalancing", "Show the automatic rebalancing of replicas and leaders")
             .params(&[&REPLICATION_FACTOR])
             .returns::<RebalanceView>("The planned moves and their reasons")
             .errors(&[InvalidValue]),
-        Route::put("/v1/cluster/rebalance", Admin, configure_rebalancing)
+        HttpRoute::put("/v1/cluster/rebalance", Admin, configure_rebalancing)
             .named("configureRebalancing", "Pause or resume rebalancing, or change the replication factor")
             .example(r#"{"paused": true}"#)
             .returns::<RebalanceSettings>("The new settings")
             .errors(&[InvalidValue, OperationRunning]),
-        Route::get("/v1/cluster/history", Admin, history)
+        HttpRoute::get("/v1/cluster/history", Admin, history)
             .named("showHistory", "Show the metrics of the last hour")
             .details("Nodes copy each other's history, so it includes nodes that are down now.")
             .params(&[&HISTORY_NODE])
             .returns::<HistoryView>("The metrics per period")
             .errors(&[UnknownNode]),
-        Route::get("/v1/cluster/events", Admin, events)
+        HttpRoute::get("/v1/cluster/events", Admin, events)
             .named("listEvents", "List recent elections, membership changes, repairs and changes of settings")
             .returns::<Events>("The events, newest first"),
-        Route::get("/v1/cluster/config", Admin, settings)
+        HttpRoute::get("/v1/cluster/config", Admin, settings)
             .named("showSettings", "Show the settings of all nodes, and their sources")
             .returns::<SettingsView>("The settings"),
-        Route::patch("/v1/cluster/config", Admin, change_settings)
+        HttpRoute::patch("/v1/cluster/config", Admin, change_settings)
             .named("changeSettings", "Change settings in the whole cluster, without a restart")
             .details("Values are written as for the flags. `null` selects the value that each node was started with.")
             .json_body("SettingChanges", r#"{"snapshot-rate": "200MiB"}"#)
             .json_response(200, "The changes that were made", &[], "SettingChanges")
             .errors(&[InvalidValue, Conflict, OperationRunning]),
-        Route::post("/v1/cluster/verify", Admin, verify)
+        HttpRoute::post("/v1/cluster/verify", Admin, verify)
             .named("verifyCluster", "Compare the replicas of every group")
             .details("When the operation is done, `consistency` in `GET /v1/cluster` has the result.")
             .long_running(),
@@ -179,26 +179,26 @@ async fn verify(State(app): State<AppState>, admin: AdminRequest) -> ApiResult {
     operation_response(&app, &admin, operation).await
 }
 
-pub(super) fn node_routes() -> Vec<Route> {
+pub(super) fn node_routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/cluster/nodes", Admin, nodes)
+        HttpRoute::get("/v1/cluster/nodes", Admin, nodes)
             .named("listNodes", "List the nodes")
             .returns::<Nodes>("The nodes"),
-        Route::get("/v1/cluster/nodes/{node}", Admin, node)
+        HttpRoute::get("/v1/cluster/nodes/{node}", Admin, node)
             .named("showNode", "Show a node")
             .returns::<NodeView>("The node"),
-        Route::post("/v1/cluster/nodes", Admin, add_node)
+        HttpRoute::post("/v1/cluster/nodes", Admin, add_node)
             .named("addNode", "Add a node with this id and these addresses")
             .example(r#"{"id": 4, "http": "10.0.0.4:7070", "peer": "10.0.0.4:7170", "zone": "b"}"#)
             .returns::<NodeView>("The added node")
             .errors(&[InvalidValue, Conflict, OperationRunning]),
-        Route::put("/v1/cluster/nodes/{node}", Admin, drain_node)
+        HttpRoute::put("/v1/cluster/nodes/{node}", Admin, drain_node)
             .named("drainNode", "Drain a node of its replicas, or stop draining it")
             .details("Returns immediately. The node is drained once it is no longer a voter of any group.")
             .example(r#"{"drained": true}"#)
             .returns::<DrainBody>("The new setting")
             .errors(&[Conflict, OperationRunning]),
-        Route::delete("/v1/cluster/nodes/{node}", Admin, remove_node)
+        HttpRoute::delete("/v1/cluster/nodes/{node}", Admin, remove_node)
             .named("removeNode", "Remove a node from all groups and from the cluster")
             .details("Removal is permanent: the node id cannot be reused.")
             .long_running(),

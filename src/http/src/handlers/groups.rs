@@ -16,7 +16,7 @@ use crate::AppState;
 use crate::extract::{AdminRequest, GroupPath, JsonBody, NodePath, OptionalJsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Admin;
 use crate::route::parameters::{DIGEST, LOCAL};
 
@@ -103,23 +103,23 @@ struct SnapshotTaken {
     last_index: Option<u64>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/cluster/groups", Admin, list).named("listGroups", "List the groups").returns::<Groups>("The groups"),
-        Route::post("/v1/cluster/groups", Admin, add_groups)
+        HttpRoute::get("/v1/cluster/groups", Admin, list).named("listGroups", "List the groups").returns::<Groups>("The groups"),
+        HttpRoute::post("/v1/cluster/groups", Admin, add_groups)
             .named("addGroups", "Add groups and migrate a share of the slots to each")
             .example(r#"{"count": 3}"#)
             .errors(&[InvalidValue])
             .long_running(),
-        Route::delete("/v1/cluster/groups/{group}", Admin, remove_group)
+        HttpRoute::delete("/v1/cluster/groups/{group}", Admin, remove_group)
             .named("removeGroup", "Migrate a group's slots to the other groups and remove it")
             .details("Removal is permanent: the group id is never reused.")
             .long_running(),
-        Route::post("/v1/cluster/merge", Admin, merge_groups)
+        HttpRoute::post("/v1/cluster/merge", Admin, merge_groups)
             .named("mergeGroups", "Migrate all slots to one group and remove the others")
             .details("Refused if the cluster has more nodes than its replication factor.")
             .long_running(),
-        Route::post("/v1/cluster/slots", Admin, move_slots)
+        HttpRoute::post("/v1/cluster/slots", Admin, move_slots)
             .named("moveSlots", "Migrate slots and their keys to a group")
             .details(
                 "The keys stay available during the migration. Unless rebalancing is paused, a migration that \
@@ -128,11 +128,11 @@ pub(super) fn routes() -> Vec<Route> {
             .example(r#"{"first": 0, "last": 99, "to": 2}"#)
             .errors(&[InvalidValue, UnknownGroup])
             .long_running(),
-        Route::get("/v1/cluster/groups/{group}", Admin, show)
+        HttpRoute::get("/v1/cluster/groups/{group}", Admin, show)
             .named("showGroup", "Show a group as its leader sees it")
             .params(&[&LOCAL, &DIGEST])
             .returns::<GroupView>("The group"),
-        Route::post("/v1/cluster/groups/{group}/snapshot", Admin, snapshot)
+        HttpRoute::post("/v1/cluster/groups/{group}/snapshot", Admin, snapshot)
             .named("takeSnapshot", "Take a snapshot now")
             .returns::<SnapshotTaken>("The snapshot was taken")
             .errors(&[DiskFull, OperationRunning]),
@@ -184,9 +184,9 @@ async fn show(State(app): State<AppState>, admin: AdminRequest, GroupPath(group)
     json(&admin.with_deadline(app.node.status().group(group, local, digest)).await?)
 }
 
-pub(super) fn member_routes() -> Vec<Route> {
+pub(super) fn member_routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/cluster/groups/{group}/voters", Admin, voters)
+        HttpRoute::get("/v1/cluster/groups/{group}/voters", Admin, voters)
             .named("listVoters", "List the voters and learners of a group")
             .returns::<Voters>("The members"),
         add("/v1/cluster/groups/{group}/voters", GroupChange::AddVoter)
@@ -194,7 +194,7 @@ pub(super) fn member_routes() -> Vec<Route> {
         remove("/v1/cluster/groups/{group}/voters/{node}", GroupChange::RemoveVoter).named("removeVoter", "Remove a voter"),
         add("/v1/cluster/groups/{group}/learners", GroupChange::AddLearner).named("addLearner", "Add a learner"),
         remove("/v1/cluster/groups/{group}/learners/{node}", GroupChange::RemoveLearner).named("removeLearner", "Remove a learner"),
-        Route::delete("/v1/cluster/groups/{group}/placement", Admin, place_automatically)
+        HttpRoute::delete("/v1/cluster/groups/{group}/placement", Admin, place_automatically)
             .named("placeAutomatically", "Return a group to automatic placement")
             .details(
                 "Adding or removing a voter makes a group manually placed, and the rebalancer then only replaces its \
@@ -202,7 +202,7 @@ pub(super) fn member_routes() -> Vec<Route> {
             )
             .returns::<PlacementChanged>("The group is placed automatically")
             .errors(&[OperationRunning]),
-        Route::put("/v1/cluster/groups/{group}/leader", Admin, transfer_leader)
+        HttpRoute::put("/v1/cluster/groups/{group}/leader", Admin, transfer_leader)
             .named("transferLeader", "Transfer leadership to a voter and wait for completion")
             .example(r#"{"node": 4}"#)
             .returns::<LeaderTransferred>("The new leader")
@@ -245,18 +245,18 @@ async fn snapshot(
 }
 
 /// Declares a route that gives the node in the request body a role in the group.
-fn add(path: &'static str, change: fn(NodeId) -> GroupChange) -> Route {
+fn add(path: &'static str, change: fn(NodeId) -> GroupChange) -> HttpRoute {
     let handler = move |State(app), admin, GroupPath(group), JsonBody(NodeBody { node })| {
         start(app, admin, group, change(node))
     };
-    Route::post(path, Admin, handler).example(r#"{"node": 4}"#).errors(&[UnknownNode]).long_running()
+    HttpRoute::post(path, Admin, handler).example(r#"{"node": 4}"#).errors(&[UnknownNode]).long_running()
 }
 
 /// Declares a route that takes a role in the group from the node in the path.
-fn remove(path: &'static str, change: fn(NodeId) -> GroupChange) -> Route {
+fn remove(path: &'static str, change: fn(NodeId) -> GroupChange) -> HttpRoute {
     let handler =
         move |State(app), admin, GroupPath(group), NodePath(node)| start(app, admin, group, change(node));
-    Route::delete(path, Admin, handler).long_running()
+    HttpRoute::delete(path, Admin, handler).long_running()
 }
 
 async fn start(app: AppState, admin: AdminRequest, group: GroupId, change: GroupChange) -> ApiResult {

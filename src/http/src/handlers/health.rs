@@ -19,17 +19,17 @@ use crate::query_string::Query;
 use crate::response::json;
 use crate::route::headers::{CLUSTER_ID, CLUSTER_TIME};
 use crate::route::parameters::VERBOSE;
-use crate::route::{JSON, Route, RouteAccess, Schema};
+use crate::route::{HttpRoute, JSON, RouteAccess, Schema};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     let text = ("text/plain", Schema::Text);
     let checks = (JSON, Schema::of::<ReadyView>());
     vec![
-        Route::get("/livez", RouteAccess::Open, livez)
+        HttpRoute::get("/livez", RouteAccess::Open, livez)
             .while_starting(get(livez))
             .named("live", "Liveness probe; needs no quorum")
             .response(200, "The process is alive", &[], &[text]),
-        Route::get("/readyz", RouteAccess::Health, readyz)
+        HttpRoute::get("/readyz", RouteAccess::Health, readyz)
             .while_starting(get(readyz_starting))
             .named("ready", "Readiness probe")
             .details(

@@ -13,7 +13,7 @@ use crate::AppState;
 use crate::extract::{DataRequest, RequestBody};
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 use crate::write_request::non_null;
 
 /// The request body of `POST /v1/invalidate`.
@@ -43,9 +43,9 @@ struct InvalidatedBody {
     invalidated: bool,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::post("/v1/invalidate", RouteAccess::Keys, invalidate)
+        HttpRoute::post("/v1/invalidate", RouteAccess::Keys, invalidate)
             .named("invalidate", "Invalidate all keys with a tag or a prefix")
             .details(
                 "The time taken does not depend on the number of keys. Once the response is sent, no read \

@@ -10,17 +10,17 @@ use crate::extract::AdminRequest;
 use crate::limits::REPORTED_KEYS_DEFAULT;
 use crate::problem::{ApiResult, bad_request};
 use crate::response::json;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Admin;
 use crate::route::parameters::TOP;
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/cluster/hot-keys", Admin, hot_keys)
+        HttpRoute::get("/v1/cluster/hot-keys", Admin, hot_keys)
             .named("showHotKeys", "List the keys with the most recent reads and writes")
             .params(&[&TOP])
             .returns::<KeyReport>("The hottest keys of all namespaces"),
-        Route::get("/v1/cluster/big-keys", Admin, big_keys)
+        HttpRoute::get("/v1/cluster/big-keys", Admin, big_keys)
             .named("showBigKeys", "List the keys that use the most memory")
             .details("Scans all keys. Shortly before the timeout, returns the keys found so far.")
             .params(&[&TOP])

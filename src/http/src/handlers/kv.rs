@@ -9,22 +9,22 @@ use crate::extract::RequestBody;
 use crate::key_request::{KeyRead, KeyWrite, ReadOutcome, read_key};
 use crate::problem::ApiResult;
 use crate::response::{ResponseMeta, hit_headers, json_with};
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Keys;
 use crate::route::headers::{GROUP_HEADERS, HIT_HEADERS, WRITTEN_HEADERS};
 use crate::write_request::{OperationFields, WriteOperation};
 use crate::{AppState, response};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     const PATH: &str = "/v1/kv/{ns}/{*key}";
     const SAME_KEY: &str = r#"{"ns": "$request.path.ns", "key": "$request.path.key"}"#;
 
     vec![
-        Route::get(PATH, Keys, get)
+        HttpRoute::get(PATH, Keys, get)
             .named("getEntry", "Read an entry")
             .head("headEntry", "Read an entry's headers")
             .json_response(200, "The entry", HIT_HEADERS, "Entry"),
-        Route::put(PATH, Keys, put)
+        HttpRoute::put(PATH, Keys, put)
             .named("setEntry", "Set an entry")
             .details(
                 "With `absent`, the key is deleted and recorded as missing at the origin (negative caching), \
@@ -37,7 +37,7 @@ pub(super) fn routes() -> Vec<Route> {
             .link("getBytes", SAME_KEY)
             .link("patchEntry", SAME_KEY)
             .link("deleteEntry", SAME_KEY),
-        Route::patch(PATH, Keys, patch)
+        HttpRoute::patch(PATH, Keys, patch)
             .named("patchEntry", "Change an entry: incr, append, touch, persist")
             .json_body("PatchBody", r#"{"op": "incr", "by": 5, "init": 0}"#)
             .json_response(200, "The entry was modified", WRITTEN_HEADERS, "Written")
@@ -47,8 +47,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-pub(super) fn delete_route(path: &'static str, id: &'static str) -> Route {
-    Route::delete(path, Keys, delete)
+pub(super) fn delete_route(path: &'static str, id: &'static str) -> HttpRoute {
+    HttpRoute::delete(path, Keys, delete)
         .named(id, "Delete an entry; succeeds even if it does not exist")
         .json_response(200, "The entry no longer exists", GROUP_HEADERS, "Deleted")
         .response(204, "The fill lease was released", GROUP_HEADERS, &[])

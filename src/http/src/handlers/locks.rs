@@ -24,7 +24,7 @@ use crate::query_string::Query;
 use crate::response::json;
 use crate::route::RouteAccess::Keys;
 use crate::route::parameters::{OWNER, WAIT};
-use crate::route::{Input, Route};
+use crate::route::{HttpRoute, Input};
 use crate::write_request::non_null;
 
 /// The request body of `PUT /v1/locks/{ns}/{name}`.
@@ -94,7 +94,7 @@ impl FromRequestParts<AppState> for LockRequest {
 }
 
 impl Input for LockRequest {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         DataRequest::declare(route).errors(&[BadKey, UnknownNamespace, InvalidValue])
     }
 }
@@ -106,15 +106,15 @@ impl LockRequest {
     }
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     const PATH: &str = "/v1/locks/{ns}/{name}";
     vec![
-        Route::get(PATH, Keys, get)
+        HttpRoute::get(PATH, Keys, get)
             .named("getLock", "Show a lock and its owner")
             .head("headLock", "Check whether a lock is held")
             .returns::<LockView>("The lock")
             .errors(&[Miss]),
-        Route::put(PATH, Keys, put)
+        HttpRoute::put(PATH, Keys, put)
             .named("takeLock", "Acquire or renew a lock")
             .details(
                 "The fencing token is greater than those of all previous owners. A write with \
@@ -124,7 +124,7 @@ pub(super) fn routes() -> Vec<Route> {
             .example(r#"{"owner": "worker-1", "ttl_ms": 10000}"#)
             .returns::<LockView>("The lock was acquired or renewed")
             .errors(&[Locked, StaleFence, QuotaExceeded, DiskFull]),
-        Route::delete(PATH, Keys, delete)
+        HttpRoute::delete(PATH, Keys, delete)
             .named("releaseLock", "Release a lock")
             .params(&[&OWNER])
             .returns::<Released>("The owner no longer holds the lock")

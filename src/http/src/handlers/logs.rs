@@ -14,7 +14,7 @@ use crate::AppState;
 use crate::extract::{AdminRequest, JsonBody};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Admin;
 
 /// The log filter in use; also the request body of `PUT /v1/log`.
@@ -33,20 +33,20 @@ struct LogFilterChanged {
     before: String,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/log", Admin, show_filter)
+        HttpRoute::get("/v1/log", Admin, show_filter)
             .named("showLog", "Show this node's log filter")
             .returns::<LogView>("The filter"),
-        Route::put("/v1/log", Admin, change_filter)
+        HttpRoute::put("/v1/log", Admin, change_filter)
             .named("changeLog", "Change this node's log filter until it restarts")
             .example(r#"{"filter": "quorate::request=debug,info"}"#)
             .returns::<LogFilterChanged>("The new and the previous filter")
             .errors(&[ErrorKind::InvalidValue]),
-        Route::get("/v1/slow", Admin, show_slow)
+        HttpRoute::get("/v1/slow", Admin, show_slow)
             .named("showSlow", "Show this node's slow log")
             .returns::<SlowView>("Recent slow operations, newest first"),
-        Route::get("/v1/cluster/slow", Admin, show_cluster_slow)
+        HttpRoute::get("/v1/cluster/slow", Admin, show_cluster_slow)
             .named("showClusterSlow", "Show the slow logs of all nodes")
             .details("Each node contributes up to 128 entries. A key is shown only if the token may read it.")
             .returns::<ClusterSlowView>("Recent slow operations, newest first"),

@@ -7,11 +7,11 @@ use quorate_api::error::ErrorKind;
 use quorate_telemetry::metrics::TEXT_FORMAT;
 
 use crate::AppState;
-use crate::route::{Route, RouteAccess, Schema};
+use crate::route::{HttpRoute, RouteAccess, Schema};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/metrics", RouteAccess::Metrics, show)
+        HttpRoute::get("/metrics", RouteAccess::Metrics, show)
             .named("metrics", "Metrics in the Prometheus text format")
             .response(200, "The metrics", &[], &[("text/plain", Schema::Text)])
             .errors(&[ErrorKind::NotReady]),

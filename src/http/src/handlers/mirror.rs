@@ -27,7 +27,7 @@ use crate::query_string::Query;
 use crate::response::json;
 use crate::route::RouteAccess::Keys;
 use crate::route::parameters::{GONE, ORIGIN, PARTS};
-use crate::route::{Input, OCTETS, Route};
+use crate::route::{HttpRoute, Input, OCTETS};
 use crate::value_encoding::decode_base64;
 use crate::write_request::non_null;
 
@@ -76,11 +76,11 @@ struct MergedView {
     stale: usize,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     use ErrorKind::{BadKey, Conflict, DiskFull, InvalidValue, OperationRunning, QuotaExceeded};
     vec![
-        Route::get("/v1/mirror/{ns}", Keys, show).named("showMirrored", "Show the cluster id").returns::<MirrorView>("The cluster"),
-        Route::post("/v1/mirror/{ns}/states", Keys, states)
+        HttpRoute::get("/v1/mirror/{ns}", Keys, show).named("showMirrored", "Show the cluster id").returns::<MirrorView>("The cluster"),
+        HttpRoute::post("/v1/mirror/{ns}/states", Keys, states)
             .named("readStates", "Read the states of keys, for another cluster")
             .details(
                 "`X-Quorate-Keys` is the number of requested keys that the response covers. The others \
@@ -91,7 +91,7 @@ pub(super) fn routes() -> Vec<Route> {
             .json_body("MirroredKeys", r#"{"keys": [{"key_b64": "dXNlcjo0Mg=="}]}"#)
             .response(200, "The states", &[], &[OCTETS])
             .errors(&[BadKey, Conflict, OperationRunning, InvalidValue]),
-        Route::post("/v1/mirror/{ns}", Keys, merge)
+        HttpRoute::post("/v1/mirror/{ns}", Keys, merge)
             .named("mergeStates", "Merge key states from another cluster")
             .details(
                 "A state is applied only if it is newer than the local one. Both counts are 0 for a part that is \
@@ -200,7 +200,7 @@ impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES>
 }
 
 impl<const WRITES: bool> Input for NamespaceRequest<WRITES> {
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         NamespacePath::declare(DataRequest::declare(route))
     }
 }

@@ -27,10 +27,10 @@ use std::sync::LazyLock;
 
 pub use self::openapi::openapi;
 use crate::console;
-use crate::route::Route;
+use crate::route::HttpRoute;
 
 /// A section of the OpenAPI document: its name, its description and the declarations of its routes.
-type Tag = (&'static str, &'static str, &'static [fn() -> Vec<Route>]);
+type Tag = (&'static str, &'static str, &'static [fn() -> Vec<HttpRoute>]);
 
 pub(crate) const TAGS: [Tag; 10] = [
     (
@@ -74,8 +74,8 @@ pub(crate) const TAGS: [Tag; 10] = [
 ];
 
 /// Returns every route of the HTTP API and of the console.
-pub fn routes() -> &'static [Route] {
-    static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+pub fn routes() -> &'static [HttpRoute] {
+    static ROUTES: LazyLock<Vec<HttpRoute>> = LazyLock::new(|| {
         let mut routes = Vec::new();
         for (tag, _, declarations) in TAGS {
             for mut route in declarations.iter().flat_map(|declare| declare()) {

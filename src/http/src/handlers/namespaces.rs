@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use crate::extract::{AdminRequest, NamespacePath, RequestBody};
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::RouteAccess::Admin;
 use crate::{AppState, request_body};
 
@@ -40,17 +40,17 @@ struct ChangeRequest {
     settings: request_body::UniqueFields<Value>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     const PATH: &str = "/v1/namespaces/{ns}";
     const CHANGE_ERRORS: &[ErrorKind] = &[InvalidValue, Conflict, OperationRunning];
 
     vec![
-        Route::get("/v1/namespaces", Admin, list)
+        HttpRoute::get("/v1/namespaces", Admin, list)
             .named("listNamespaces", "List the namespaces with their settings and usage")
             .returns::<Namespaces>("The namespaces")
             .link("showNamespace", r#"{"ns": "$response.body#/namespaces/0/name"}"#),
-        Route::get(PATH, Admin, show).named("showNamespace", "Show a namespace").returns::<NamespaceView>("The namespace"),
-        Route::put(PATH, Admin, put)
+        HttpRoute::get(PATH, Admin, show).named("showNamespace", "Show a namespace").returns::<NamespaceView>("The namespace"),
+        HttpRoute::put(PATH, Admin, put)
             .named("putNamespace", "Create a namespace or replace its settings")
             .details(
                 "Replaces all settings, and creates the namespace if it does not exist. A lowered quota takes \
@@ -59,7 +59,7 @@ pub(super) fn routes() -> Vec<Route> {
             .json_body("NamespaceBody", r#"{"eviction": "s3-fifo", "keys_max": 100000}"#)
             .returns::<NamespaceConfig>("The namespace's database number and settings")
             .errors(CHANGE_ERRORS),
-        Route::patch(PATH, Admin, patch)
+        HttpRoute::patch(PATH, Admin, patch)
             .named("patchNamespace", "Create a namespace or change some of its settings")
             .details(
                 "Applies a JSON Merge Patch (RFC 7396) atomically: omitted settings are kept, `null` clears a \
@@ -68,7 +68,7 @@ pub(super) fn routes() -> Vec<Route> {
             .json_body("NamespacePatch", r#"{"keys_max": 100000, "ttl_max_ms": null}"#)
             .returns::<NamespaceConfig>("The namespace's database number and settings")
             .errors(CHANGE_ERRORS),
-        Route::delete(PATH, Admin, delete)
+        HttpRoute::delete(PATH, Admin, delete)
             .named("deleteNamespace", "Delete a namespace with all its keys")
             .returns::<NamespaceDeleted>("The namespace was deleted")
             .errors(CHANGE_ERRORS),

@@ -5,11 +5,11 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 
 use crate::route::RouteAccess::Open;
-use crate::route::{JSON, Route};
+use crate::route::{HttpRoute, JSON};
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/openapi.json", Open, show)
+        HttpRoute::get("/v1/openapi.json", Open, show)
             .while_starting(get(show))
             .named("openapi", "This OpenAPI document")
             .json_response(200, "OpenAPI 3.1", &[], "OpenApiDocument"),

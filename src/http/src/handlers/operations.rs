@@ -16,7 +16,7 @@ use crate::response::{ascii, json};
 use crate::route::RouteAccess::Admin;
 use crate::route::headers::LOCATION;
 use crate::route::parameters::WAIT;
-use crate::route::{JSON, Route, Schema};
+use crate::route::{HttpRoute, JSON, Schema};
 
 /// A response that lists the long-running admin operations.
 #[derive(Debug, Serialize)]
@@ -25,23 +25,23 @@ struct Operations {
     operations: Vec<Operation>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/operations", Admin, list)
+        HttpRoute::get("/v1/operations", Admin, list)
             .named("listOperations", "List long-running operations, newest first")
             .returns::<Operations>("Current and recent operations")
             .link("showOperation", r#"{"id": "$response.body#/operations/0/id"}"#),
-        Route::get("/v1/operations/{id}", Admin, show)
+        HttpRoute::get("/v1/operations/{id}", Admin, show)
             .named("showOperation", "Show the progress of a long-running operation")
             .returns::<Operation>("The operation"),
-        Route::delete("/v1/operations/{id}", Admin, cancel)
+        HttpRoute::delete("/v1/operations/{id}", Admin, cancel)
             .named("cancelOperation", "Cancel a slot migration after its current step")
             .returns::<Operation>("The operation is being cancelled")
             .errors(&[Conflict, OperationRunning]),
     ]
 }
 
-impl Route {
+impl HttpRoute {
     /// Declares that the handler ends with [`operation_response`].
     pub(super) fn long_running(self) -> Self {
         let content = [(JSON, Schema::of::<Operation>())];

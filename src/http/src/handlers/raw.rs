@@ -19,7 +19,7 @@ use crate::query_string::Query;
 use crate::response::hit_headers;
 use crate::route::RouteAccess::Keys;
 use crate::route::parameters::{CACHE_CONTROL, KEEP_TAGS, TTL};
-use crate::route::{OCTETS, Route, Schema};
+use crate::route::{HttpRoute, OCTETS, Schema};
 use crate::value_encoding::{HttpValue, content_type};
 use crate::write_request::WriteOperation;
 use crate::{AppState, ttl};
@@ -29,18 +29,18 @@ const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// not run its scripts, which could steal the token of the console on the same origin.
 const SANDBOX: &str = "sandbox; default-src 'none'";
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     use crate::route::headers::{
         CACHE_STATUS, CONSISTENCY, ETAG, FILL, GROUP, NOSNIFF, STALENESS, TIME, TYPE,
     };
     const PATH: &str = "/v1/raw/{ns}/{*key}";
     let headers = &[&GROUP, &TIME, &CONSISTENCY, &STALENESS, &ETAG, &CACHE_STATUS, &FILL, &NOSNIFF, &TYPE];
     vec![
-        Route::get(PATH, Keys, get)
+        HttpRoute::get(PATH, Keys, get)
             .named("getBytes", "Read an entry as bytes with their content type")
             .head("headBytes", "Read the headers of an entry's bytes")
             .response(200, "The bytes", headers, &[OCTETS, ("*/*", Schema::Bytes)]),
-        Route::put(PATH, Keys, put)
+        HttpRoute::put(PATH, Keys, put)
             .named("setBytes", "Set an entry to bytes with their content type")
             .details(
                 "Any Content-Type is accepted and stored. Content-Encoding is not supported. A request without \

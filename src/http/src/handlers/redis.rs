@@ -17,7 +17,7 @@ use crate::extract::{DataRequest, RequestBody};
 use crate::limits::REDIS_COMMANDS_MAX;
 use crate::problem::{ApiResult, add_headers, bad_request, describe, type_of};
 use crate::response::json_with;
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::decode_base64;
 
 const ENCODING: &str = "upstash-encoding";
@@ -31,7 +31,7 @@ enum Mode {
     Transaction,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     let example = r#"[["INCR", "visits"], ["GET", "greeting"]]"#;
     vec![
         route("/v1/redis", Mode::Single)
@@ -49,9 +49,9 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-fn route(path: &'static str, mode: Mode) -> Route {
+fn route(path: &'static str, mode: Mode) -> HttpRoute {
     let handler = move |State(app), request, headers, body| execute(app, mode, request, headers, body);
-    let mut route = Route::post(path, RouteAccess::Commands, handler).details(
+    let mut route = HttpRoute::post(path, RouteAccess::Commands, handler).details(
         "Uses the POST format of the Upstash REST API, so Upstash clients can use this address as their URL. \
          With the header `Upstash-Encoding: base64`, strings in replies are base64-encoded, except \
          `OK`. Without it, a string that is not valid UTF-8 is returned as `{\"value_b64\": …}`. \

@@ -22,7 +22,7 @@ use crate::problem::{ApiResult, bad_request};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow, freshness_headers, is_heavy, json};
 use crate::route::parameters::{CONSISTENCY, CURSOR, LIMIT, PREFIX, VALUES};
-use crate::route::{Route, RouteAccess, headers};
+use crate::route::{HttpRoute, RouteAccess, headers};
 
 /// The first byte of a cursor: its format version.
 const CURSOR_FORMAT: u8 = 1;
@@ -36,9 +36,9 @@ struct ScanBody<'a> {
     cursor: Option<String>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/kv/{ns}", RouteAccess::Keys, scan)
+        HttpRoute::get("/v1/kv/{ns}", RouteAccess::Keys, scan)
             .named("scan", "List a namespace's keys, page by page")
             .details("A key that exists throughout the scan appears in exactly one page.")
             .params(&[&PREFIX, &LIMIT, &CURSOR, &VALUES, &CONSISTENCY])

@@ -18,7 +18,7 @@ use crate::extract::{AdminRequest, JsonBody, TokenPath};
 use crate::problem::ApiResult;
 use crate::response::json;
 use crate::route::RouteAccess::Admin;
-use crate::route::{JSON, Route, Schema};
+use crate::route::{HttpRoute, JSON, Schema};
 
 /// The body of `POST /v1/tokens`.
 #[derive(Debug, Deserialize)]
@@ -59,22 +59,22 @@ struct TokenDeleted {
     id: String,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/tokens", Admin, list)
+        HttpRoute::get("/v1/tokens", Admin, list)
             .named("listTokens", "List the tokens, without their secrets")
             .returns::<Tokens>("The tokens"),
-        Route::get("/v1/tokens/{id}", Admin, show)
+        HttpRoute::get("/v1/tokens/{id}", Admin, show)
             .named("showToken", "Show a token")
             .returns::<TokenView>("The token"),
-        Route::post("/v1/tokens", Admin, create)
+        HttpRoute::post("/v1/tokens", Admin, create)
             .named("createToken", "Create a token")
             .details("The token's secret is returned only in this response.")
             .example(r#"{"name": "app", "allow": ["~user:* +@all -@admin db=default"]}"#)
             .response(201, "The token was created", &[], &[(JSON, Schema::of::<TokenCreated<'static>>())])
             .link("showToken", r#"{"id": "$response.body#/id"}"#)
             .errors(&[InvalidValue, Conflict, OperationRunning]),
-        Route::delete("/v1/tokens/{id}", Admin, delete)
+        HttpRoute::delete("/v1/tokens/{id}", Admin, delete)
             .named("deleteToken", "Delete a token, revoking its access")
             .returns::<TokenDeleted>("The token was deleted")
             .errors(&[OperationRunning]),

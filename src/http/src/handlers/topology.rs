@@ -14,7 +14,7 @@ use crate::AppState;
 use crate::extract::AdminRequest;
 use crate::problem::ApiResult;
 use crate::response::json;
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 
 /// The nodes of the cluster and the slots that they serve, as one node sees them.
 #[derive(Debug, Serialize)]
@@ -52,9 +52,9 @@ struct TopologyGroup {
     replicas: Vec<NodeId>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/topology", RouteAccess::Authenticated, show)
+        HttpRoute::get("/v1/topology", RouteAccess::Authenticated, show)
             .named("showTopology", "Show the addresses, slots, replicas and leaders, for routing")
             .details(
                 "Any valid token may read this. The response needs no quorum, so it can be out of date. Before \

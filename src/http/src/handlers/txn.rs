@@ -26,7 +26,7 @@ use crate::query_string::Query;
 use crate::response::{NamespacedKey, ResponseMeta, json};
 use crate::route::headers::GROUP_HEADERS;
 use crate::route::parameters::FENCE;
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 use crate::write_request::non_null;
 use crate::{AppState, idempotency, request_body};
 
@@ -67,14 +67,14 @@ struct TxnResponse {
     results: Vec<Box<RawValue>>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     use ErrorKind::{BadKey, DiskFull, InvalidValue, QuotaExceeded, StaleFence, UnknownNamespace};
     let example = r#"{
         "compare": [{"key": "{user:42}:lock", "present": false}],
         "then": [{"op": "set", "key": "{user:42}:lock", "value": "me", "ttl_ms": 10000}],
         "else": [{"op": "get", "key": "{user:42}:lock"}]}"#;
     vec![
-        Route::post("/v1/txn", RouteAccess::Keys, txn)
+        HttpRoute::post("/v1/txn", RouteAccess::Keys, txn)
             .named("txn", "Compare keys, then execute either the `then` or the `else` operations")
             .details(
                 "The transaction is atomic, even across groups. With X-Quorate-Fence, all keys must be in the \

@@ -32,7 +32,7 @@ use crate::problem::{ApiResult, Problem};
 use crate::query_string::Query;
 use crate::response::{EntryDetails, EntryRow};
 use crate::route::parameters::{AFTER, ONE_KEY, PREFIX, PROGRESS, STREAM_DURATION, VALUES};
-use crate::route::{Route, RouteAccess, Schema, parameters};
+use crate::route::{HttpRoute, RouteAccess, Schema, parameters};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -120,9 +120,9 @@ struct WatchStream {
     ends: Option<Instant>,
 }
 
-pub(super) fn routes() -> Vec<Route> {
+pub(super) fn routes() -> Vec<HttpRoute> {
     vec![
-        Route::get("/v1/watch/{ns}", RouteAccess::Keys, watch)
+        HttpRoute::get("/v1/watch/{ns}", RouteAccess::Keys, watch)
             .named("watch", "Watch a namespace for key changes")
             .details(
                 "The response is a stream of server-sent events: `put`, `delete`, `expire`, `evict`, \

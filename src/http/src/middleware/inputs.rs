@@ -15,7 +15,7 @@ use crate::middleware::cluster_id::CLUSTER_ID;
 use crate::problem::bad_request;
 use crate::query_string::Query;
 use crate::request_body;
-use crate::route::Route;
+use crate::route::HttpRoute;
 use crate::route::parameters::Location;
 
 /// Headers that browsers, caches and retrying clients add to any read. A full response satisfies them.
@@ -25,7 +25,7 @@ const HARMLESS_ON_READS: [&str; 5] =
 const LISTS: [&str; 2] = ["if-match", "if-none-match"];
 
 /// Checks the query and headers of a request, and returns the query.
-pub(crate) fn check(route: &Route, request: &Parts) -> Result<Query> {
+pub(crate) fn check(route: &HttpRoute, request: &Parts) -> Result<Query> {
     if ignores_inputs(route) {
         return Ok(Query::default());
     }
@@ -41,7 +41,7 @@ pub(crate) fn check(route: &Route, request: &Parts) -> Result<Query> {
     Ok(query)
 }
 
-fn check_headers(route: &Route, headers: &HeaderMap) -> Result<()> {
+fn check_headers(route: &HttpRoute, headers: &HeaderMap) -> Result<()> {
     for name in headers.keys().map(|name| name.as_str()) {
         if !must_be_honoured(name) || (route.method == Method::GET && HARMLESS_ON_READS.contains(&name)) {
             continue;
@@ -65,7 +65,7 @@ fn check_headers(route: &Route, headers: &HeaderMap) -> Result<()> {
 }
 
 /// Checks that a body has no content. Many clients send `{}` with a `POST` that has no arguments.
-pub(crate) async fn check_empty(route: &Route, body: Body, deadline: Deadline) -> Result<()> {
+pub(crate) async fn check_empty(route: &HttpRoute, body: Body, deadline: Deadline) -> Result<()> {
     if ignores_inputs(route) {
         return Ok(());
     }
@@ -80,16 +80,16 @@ pub(crate) async fn check_empty(route: &Route, body: Body, deadline: Deadline) -
 }
 
 /// Monitoring systems add their own parameters to pages that have no options, such as `/metrics`.
-fn ignores_inputs(route: &Route) -> bool {
+fn ignores_inputs(route: &HttpRoute) -> bool {
     route.method == Method::GET && route.parameters.is_empty()
 }
 
-fn names(route: &Route, location: Location) -> impl Iterator<Item = &'static str> {
+fn names(route: &HttpRoute, location: Location) -> impl Iterator<Item = &'static str> {
     let parameters = route.parameters.iter().filter(move |parameter| parameter.location == location);
     parameters.map(|parameter| parameter.name)
 }
 
-impl Route {
+impl HttpRoute {
     /// Returns whether the route declares a request header.
     pub(crate) fn accepts_header(&self, name: &str) -> bool {
         names(self, Location::Header).any(|accepted| accepted.eq_ignore_ascii_case(name))
@@ -103,7 +103,7 @@ fn must_be_honoured(name: &str) -> bool {
         || matches!(name, "if" | "idempotency-key" | "content-range")
 }
 
-fn list(route: &Route, location: Location) -> String {
+fn list(route: &HttpRoute, location: Location) -> String {
     let names: Vec<_> = names(route, location).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }

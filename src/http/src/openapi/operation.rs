@@ -9,7 +9,7 @@ use super::document::Document;
 use crate::problem::describe;
 use crate::route::headers::{CURRENT_ETAG, FILL, HeaderSpec, IDEMPOTENCY_HEADERS, RETRY_AFTER};
 use crate::route::parameters::{IDEMPOTENCY_KEY, KEY, PATH_PARAMETERS, REQUEST_ID};
-use crate::route::{Route, RouteAccess};
+use crate::route::{HttpRoute, RouteAccess};
 
 const PROBLEM_JSON: &str = "application/problem+json";
 /// Errors that the authentication and CSRF checks can return before the handler runs.
@@ -17,7 +17,7 @@ const AUTH_ERRORS: &[ErrorKind] =
     &[ErrorKind::Unauthenticated, ErrorKind::Forbidden, ErrorKind::Misdirected, ErrorKind::RateLimited];
 
 /// Adds the operations of a route to the document.
-pub(super) fn add(document: &mut Document, route: &Route) {
+pub(super) fn add(document: &mut Document, route: &HttpRoute) {
     let method = route.method.as_str().to_lowercase();
     for (method, name) in [(method.as_str(), route.description.name), ("head", route.description.head)] {
         let Some((id, summary)) = name else { continue };
@@ -40,7 +40,7 @@ pub(super) fn add(document: &mut Document, route: &Route) {
     }
 }
 
-fn parameters(document: &mut Document, route: &Route) -> Value {
+fn parameters(document: &mut Document, route: &HttpRoute) -> Value {
     let of_path = route.path.split('{').skip(1).map(|part| {
         let name = part.trim_start_matches('*').split('}').next().unwrap();
         let known = PATH_PARAMETERS.iter().find(|parameter| parameter.name == name);
@@ -50,7 +50,7 @@ fn parameters(document: &mut Document, route: &Route) -> Value {
     of_path.chain(others).chain([&REQUEST_ID]).map(|parameter| document.parameter(parameter)).collect()
 }
 
-fn responses(document: &mut Document, route: &Route, has_content: bool) -> Map<String, Value> {
+fn responses(document: &mut Document, route: &HttpRoute, has_content: bool) -> Map<String, Value> {
     // Routes share the definitions of their errors, so those with further headers need another name.
     let takes_key = route.accepts_header(IDEMPOTENCY_KEY.name);
     let (common_headers, variant) =
@@ -91,7 +91,7 @@ fn responses(document: &mut Document, route: &Route, has_content: bool) -> Map<S
     responses
 }
 
-fn errors_by_status(route: &Route) -> BTreeMap<u16, Vec<ErrorKind>> {
+fn errors_by_status(route: &HttpRoute) -> BTreeMap<u16, Vec<ErrorKind>> {
     let mut kinds = route.description.errors.clone();
     if route.access != RouteAccess::Open {
         kinds.extend(AUTH_ERRORS);

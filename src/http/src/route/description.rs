@@ -6,7 +6,7 @@ use quorate_api::error::ErrorKind;
 #[cfg(test)]
 pub(crate) use utoipa::ToSchema;
 
-use super::Route;
+use super::HttpRoute;
 use super::headers::HeaderSpec;
 
 pub(crate) const JSON: &str = "application/json";
@@ -75,7 +75,7 @@ pub(crate) struct ResponseSpec {
     pub(crate) content: Vec<(&'static str, Schema)>,
 }
 
-impl Route {
+impl HttpRoute {
     /// Sets the unique id, which generated clients use as the name of a method, and a short summary.
     pub(crate) fn named(mut self, id: &'static str, summary: &'static str) -> Self {
         self.description.name = Some((id, summary));

@@ -44,7 +44,7 @@ pub enum RouteAccess {
 }
 
 /// One method of one path of the HTTP API.
-pub struct Route {
+pub struct HttpRoute {
     pub(crate) method: Method,
     pub(crate) path: &'static str,
     pub(crate) access: RouteAccess,
@@ -59,13 +59,13 @@ pub struct Route {
 
 type BoxedHandler = Box<dyn for<'a> Fn(&'a mut Parts, &'a AppState) -> BoxFuture<'a, Response> + Send + Sync>;
 
-impl fmt::Debug for Route {
+impl fmt::Debug for HttpRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", self.method, self.path)
     }
 }
 
-impl Route {
+impl HttpRoute {
     fn new<H: Handler<T>, T>(method: Method, path: &'static str, access: RouteAccess, handler: H) -> Self {
         H::declare(Self {
             method,
@@ -118,7 +118,7 @@ impl Route {
 /// An extractor that declares what it reads from a request.
 pub(crate) trait Input: FromRequestParts<AppState> + Send + 'static {
     /// Adds the extractor's parameters, body and errors to a route.
-    fn declare(route: Route) -> Route {
+    fn declare(route: HttpRoute) -> HttpRoute {
         route
     }
 }
@@ -130,7 +130,7 @@ impl Input for Uri {}
 /// An `async fn` whose arguments are [`Input`]s. Unlike axum's trait of this name, it only borrows the
 /// request, so it can be called again without a copy of it.
 pub(crate) trait Handler<T>: Copy + Send + Sync + 'static {
-    fn declare(route: Route) -> Route;
+    fn declare(route: HttpRoute) -> HttpRoute;
 
     fn call<'a>(self, parts: &'a mut Parts, app: &'a AppState) -> BoxFuture<'a, Response>;
 }
@@ -142,7 +142,7 @@ macro_rules! impl_handler {
             F: Fn($($input),*) -> R + Copy + Send + Sync + 'static,
             R: Future<Output: IntoResponse> + Send + 'static,
         {
-            fn declare(route: Route) -> Route {
+            fn declare(route: HttpRoute) -> HttpRoute {
                 $(let route = $input::declare(route);)*
                 route
             }
@@ -169,7 +169,7 @@ impl_handler!(a: A, b: B, c: C, d: D, e: E);
 
 macro_rules! constructors {
     ($($name:ident: $method:ident),*) => {
-        impl Route {
+        impl HttpRoute {
             $(pub(crate) fn $name<T>(path: &'static str, access: RouteAccess, handler: impl Handler<T>) -> Self {
                 Self::new(Method::$method, path, access, handler)
             })*

@@ -1,6 +1,6 @@
 //! No route ignores a part of a request: a false condition or an unknown input changes nothing.
 
-use quorate_http::{Route, RouteAccess, routes};
+use quorate_http::{HttpRoute, RouteAccess, routes};
 use serde_json::{Value, json};
 
 use crate::support::{Client, Cluster, HttpResponse};
@@ -100,7 +100,7 @@ impl Example {
     }
 }
 
-fn routes_and_patterns() -> impl Iterator<Item = (&'static Route, &'static str)> {
+fn routes_and_patterns() -> impl Iterator<Item = (&'static HttpRoute, &'static str)> {
     routes().iter().flat_map(|route| route.patterns().map(move |pattern| (route, pattern)))
 }
 
