@@ -18,7 +18,7 @@ use crate::limits::RESP_INLINE_DUMP_BYTES_MAX;
 
 /// How a planned command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum ExecutionMode {
     /// It joins the commands around it, in a run or in the transaction of a `MULTI` block.
     Shared,
     /// It joins a run. Its conditions must not guard other commands, so a `MULTI` block needs an overlay.
@@ -51,20 +51,20 @@ pub(crate) fn classify(
     arguments: &[Bytes],
     plan: &Plan,
     charge: &mut MemoryCharge,
-) -> Route {
+) -> ExecutionMode {
     let is_remote = |key: &Key| node.group_of(key).is_ok_and(|group| !node.storage().has_replica(group));
 
     match plan {
-        Plan::Immediate(_) => Route::Shared,
-        Plan::Read { .. } if spec.keys == KeyPositions::STREAMS => Route::Blocking,
+        Plan::Immediate(_) => ExecutionMode::Shared,
+        Plan::Read { .. } if spec.keys == KeyPositions::STREAMS => ExecutionMode::Blocking,
         Plan::Read { reads, .. } => {
             let is_slow = |(key, part): &(Key, _)| {
                 is_remote(key) || node.estimate_read_bytes(key, part) > RESP_INLINE_DUMP_BYTES_MAX
             };
             if spec.has(Property::EncodesValue) && reads.iter().any(is_slow) {
-                Route::Overlay
+                ExecutionMode::Overlay
             } else {
-                Route::Shared
+                ExecutionMode::Shared
             }
         }
         Plan::Write { commands, .. } => {
@@ -78,19 +78,19 @@ pub(crate) fn classify(
                 [moved @ Command::MoveMember(_)]
                     if node.spans_groups(moved.keys()) && moved.keys().any(is_remote) =>
                 {
-                    Route::Overlay
+                    ExecutionMode::Overlay
                 }
                 // If the state machine rejects this write as too costly, it is repeated on an
                 // overlay. It runs alone, so that no later command can overtake it.
-                [write] if write.may_be_too_costly() => Route::Alone,
-                _ if block_timeout(spec, arguments).is_some() => Route::Blocking,
-                writes if writes.iter().any(has_conditions) => Route::Conditional,
-                _ => Route::Shared,
+                [write] if write.may_be_too_costly() => ExecutionMode::Alone,
+                _ if block_timeout(spec, arguments).is_some() => ExecutionMode::Blocking,
+                writes if writes.iter().any(has_conditions) => ExecutionMode::Conditional,
+                _ => ExecutionMode::Shared,
             }
         }
-        Plan::Wait(_) => Route::Blocking,
-        Plan::Pop(..) | Plan::Keyspace(_) => Route::Alone,
-        Plan::Steps(_) => Route::Overlay,
+        Plan::Wait(_) => ExecutionMode::Blocking,
+        Plan::Pop(..) | Plan::Keyspace(_) => ExecutionMode::Alone,
+        Plan::Steps(_) => ExecutionMode::Overlay,
     }
 }
 

@@ -31,7 +31,7 @@ use quorate_state::map::ValuePart;
 use quorate_transport::limits::PROPOSAL_BYTES_MAX;
 use tokio::time::Instant;
 
-use crate::classify::{Route, classify, is_slow_to_plan};
+use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
 use crate::command_table::CommandKind;
 use crate::commit_order::{Message, Publication};
 use crate::databases::parse_select;
@@ -354,7 +354,10 @@ fn plan_one(
 
     let plan = command.plan(context, arguments)?;
     databases::check_plan(node, context, &plan)?;
-    if !matches!(classify(node, spec, arguments, &plan, charge), Route::Shared | Route::Blocking) {
+    if !matches!(
+        classify(node, spec, arguments, &plan, charge),
+        ExecutionMode::Shared | ExecutionMode::Blocking
+    ) {
         return Ok(QueuedReply::Steps);
     }
 

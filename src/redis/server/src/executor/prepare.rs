@@ -15,7 +15,7 @@ use quorate_state::map::ValuePart;
 
 use super::Executor;
 use super::run::{CommandRun, Step};
-use crate::classify::{Route, classify, is_slow_to_plan};
+use crate::classify::{ExecutionMode, classify, is_slow_to_plan};
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::{
     ATOMIC_DELETE_BYTES_MAX, ATOMIC_DELETE_KEYS_MAX, RESP_RUN_TXN_COMMANDS_MAX, RESP_SERVER_ARGUMENTS_MAX,
@@ -39,7 +39,7 @@ pub(super) enum Next {
 pub(super) enum Alone {
     Server(ServerCommand),
     Overlay(&'static DataCommand),
-    Planned(&'static DataCommand, Route, Box<Plan>),
+    Planned(&'static DataCommand, ExecutionMode, Box<Plan>),
 }
 
 impl Executor<'_> {
@@ -282,11 +282,11 @@ impl Executor<'_> {
         }
         // A plan is large, so it is borrowed from this result instead of being moved out of it.
         let mut planned = command.plan(&self.context, arguments);
-        let mut route = Route::Shared;
+        let mut mode = ExecutionMode::Shared;
         if let Ok(plan) = &planned {
             databases::check_plan(node, &self.context, plan)?;
             self.guard().check_plan(spec, arguments, &self.context, plan)?;
-            route = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
+            mode = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
         // A planner does not know the cluster, on which the terms for an idempotency record depend.
@@ -305,10 +305,10 @@ impl Executor<'_> {
 
         match planned {
             Err(error) => return Err(error),
-            Ok(_) if route == Route::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),
+            Ok(_) if mode == ExecutionMode::Overlay => return Ok(Next::Alone(Alone::Overlay(command))),
             Ok(Plan::Immediate(value)) => run.push_step(row, Step::Ready(value)),
             Ok(Plan::Read { ref reads, .. })
-                if route == Route::Shared
+                if mode == ExecutionMode::Shared
                     && !run.writes.is_empty()
                     && !run.reserve_logged_reads(node, reads) =>
             {
@@ -316,7 +316,7 @@ impl Executor<'_> {
             }
             // Outside the log, keys in several groups need a snapshot of their own.
             Ok(Plan::Read { ref mut reads, builder })
-                if route == Route::Shared
+                if mode == ExecutionMode::Shared
                     && (reads.len() == 1
                         || !run.writes.is_empty()
                         || self.has_bypassed()
@@ -335,7 +335,9 @@ impl Executor<'_> {
                 run.reads.push(read);
                 return Ok(if is_missing { Next::End } else { Next::Continue });
             }
-            Ok(Plan::Write { commands, builder }) if matches!(route, Route::Shared | Route::Conditional) => {
+            Ok(Plan::Write { commands, builder })
+                if matches!(mode, ExecutionMode::Shared | ExecutionMode::Conditional) =>
+            {
                 if run.is_read_only || !run.reserve_earlier_reads(node) {
                     return Ok(Next::End);
                 }
@@ -357,7 +359,7 @@ impl Executor<'_> {
                     return Ok(Next::End);
                 }
             }
-            Ok(plan) => return Ok(Next::Alone(Alone::Planned(command, route, Box::new(plan)))),
+            Ok(plan) => return Ok(Next::Alone(Alone::Planned(command, mode, Box::new(plan)))),
         }
         Ok(Next::Continue)
     }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::Executor;
 use super::prepare::Alone;
 use crate::blocking::{AttemptOutcome, after_attempt};
-use crate::classify::Route;
+use crate::classify::ExecutionMode;
 use crate::command_table::{CommandEntry, CommandKind};
 use crate::limits::BLOCKED_READ_TIMEOUT;
 use crate::reply::{read_reply, write_reply};
@@ -54,8 +54,8 @@ impl Executor<'_> {
             Alone::Server(ServerCommand::Eval(_)) => return self.run_scripts(frames, out).await,
             Alone::Server(server) => Box::pin(server::run(server, &mut self.call(&frame[1..]))).await,
             Alone::Overlay(command) => Some(self.execute_on_overlay(command, frame).await),
-            Alone::Planned(command, route, plan) => {
-                Box::pin(self.execute_plan(command, route, *plan, frame)).await
+            Alone::Planned(command, mode, plan) => {
+                Box::pin(self.execute_plan(command, mode, *plan, frame)).await
             }
         };
         if self.session.blocked.is_some() {
@@ -76,7 +76,7 @@ impl Executor<'_> {
     async fn execute_plan(
         &mut self,
         command: &'static DataCommand,
-        route: Route,
+        mode: ExecutionMode,
         plan: Plan,
         frame: &Frame,
     ) -> Option<Value> {
@@ -87,7 +87,7 @@ impl Executor<'_> {
         let mut frame = Cow::Borrowed(frame);
 
         let reply = match plan {
-            Plan::Read { .. } if route == Route::Blocking => {
+            Plan::Read { .. } if mode == ExecutionMode::Blocking => {
                 frame = Cow::Owned(match &previous {
                     Some(blocked) => blocked.frame.clone(),
                     None => match self.with_last_ids(frame.into_owned()).await {
@@ -102,7 +102,7 @@ impl Executor<'_> {
                     Err(error) => error,
                 }
             }
-            Plan::Write { commands, builder } if route == Route::Blocking => {
+            Plan::Write { commands, builder } if mode == ExecutionMode::Blocking => {
                 self.read_group(commands, builder, previous.is_none()).await
             }
             Plan::Pop(takes, nothing) => {
