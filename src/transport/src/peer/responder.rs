@@ -19,11 +19,11 @@ use crate::limits::{FRAME_BYTES_MAX, PEER_QUEUE_BYTES_MAX, PEER_QUEUE_MESSAGES_M
 /// gets [`CallError::Lost`] at once.
 #[derive(Debug)]
 pub struct Responder {
-    route: Option<Route>,
+    reply_to: Option<ReplyTo>,
 }
 
 #[derive(Debug)]
-enum Route {
+enum ReplyTo {
     Here(oneshot::Sender<CallResult>),
     Peer { outbox: Arc<Outbox>, call: u64 },
 }
@@ -31,11 +31,11 @@ enum Route {
 impl Responder {
     /// Returns a responder for an RPC that this node makes to itself.
     pub fn here(result: oneshot::Sender<CallResult>) -> Self {
-        Self { route: Some(Route::Here(result)) }
+        Self { reply_to: Some(ReplyTo::Here(result)) }
     }
 
     pub(super) fn peer(outbox: Arc<Outbox>, call: u64) -> Self {
-        Self { route: Some(Route::Peer { outbox, call }) }
+        Self { reply_to: Some(ReplyTo::Peer { outbox, call }) }
     }
 
     /// Sends the response. If it is too large for a frame, that is logged and the call fails.
@@ -48,12 +48,12 @@ impl Responder {
     }
 
     fn finish(&mut self, result: Result<Bytes, &'static str>) {
-        match self.route.take() {
+        match self.reply_to.take() {
             // Sending fails only if the caller has stopped waiting.
-            Some(Route::Here(caller)) => {
+            Some(ReplyTo::Here(caller)) => {
                 let _ = caller.send(result.map_err(|reason| CallError::Lost(reason.to_owned())));
             }
-            Some(Route::Peer { outbox, call }) => outbox.respond(call, result),
+            Some(ReplyTo::Peer { outbox, call }) => outbox.respond(call, result),
             None => {}
         }
     }
