@@ -54,14 +54,14 @@ pub enum ImplicitArgument {
 
 #[derive(Debug)]
 enum Handler {
-    Read(Reader),
-    Write(Writer, Growth, Event),
+    Read(ReadFn),
+    Write(WriteFn, Growth, Event),
 }
 
 /// The function that implements a read. It receives the arguments after the key, and charges the stored data
 /// that it returns or duplicates to the budget.
 #[derive(Debug)]
-pub(super) enum Reader {
+pub(super) enum ReadFn {
     Hash(fn(&Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
     List(fn(&PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
     Set(fn(&Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
@@ -69,9 +69,9 @@ pub(super) enum Reader {
     Stream(fn(&EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
 }
 
-/// Like [`Reader`], for a write.
+/// Like [`ReadFn`], for a write.
 #[derive(Debug)]
-pub(super) enum Writer {
+pub(super) enum WriteFn {
     Hash(fn(&mut Hash, &[Bytes], &mut ReplyBudget) -> CommandResult),
     List(fn(&mut PagedList, &[Bytes], &mut ReplyBudget) -> CommandResult),
     Set(fn(&mut Dict, &[Bytes], &mut ReplyBudget) -> CommandResult),
@@ -103,7 +103,7 @@ pub(super) enum Event {
 }
 
 /// Returns the row of a command that only reads.
-pub(super) const fn read(name: &'static str, reader: Reader, work: Work) -> CollectionCommand {
+pub(super) const fn read(name: &'static str, reader: ReadFn, work: Work) -> CollectionCommand {
     CollectionCommand::new(name, Handler::Read(reader), work)
 }
 
@@ -111,7 +111,7 @@ pub(super) const fn read(name: &'static str, reader: Reader, work: Work) -> Coll
 /// [`Growth::Data`], so that clients can still use them when memory is full.
 pub(super) const fn write(
     name: &'static str,
-    writer: Writer,
+    writer: WriteFn,
     work: Work,
     growth: Growth,
     event: Event,
@@ -196,11 +196,13 @@ impl CollectionCommand {
     /// Returns the collection type that the command operates on.
     pub fn kind(&self) -> CollectionKind {
         match self.handler {
-            Handler::Read(Reader::Hash(_)) | Handler::Write(Writer::Hash(_), ..) => CollectionKind::Hash,
-            Handler::Read(Reader::List(_)) | Handler::Write(Writer::List(_), ..) => CollectionKind::List,
-            Handler::Read(Reader::Set(_)) | Handler::Write(Writer::Set(_), ..) => CollectionKind::Set,
-            Handler::Read(Reader::Zset(_)) | Handler::Write(Writer::Zset(_), ..) => CollectionKind::SortedSet,
-            Handler::Read(Reader::Stream(_)) | Handler::Write(Writer::Stream(_), ..) => {
+            Handler::Read(ReadFn::Hash(_)) | Handler::Write(WriteFn::Hash(_), ..) => CollectionKind::Hash,
+            Handler::Read(ReadFn::List(_)) | Handler::Write(WriteFn::List(_), ..) => CollectionKind::List,
+            Handler::Read(ReadFn::Set(_)) | Handler::Write(WriteFn::Set(_), ..) => CollectionKind::Set,
+            Handler::Read(ReadFn::Zset(_)) | Handler::Write(WriteFn::Zset(_), ..) => {
+                CollectionKind::SortedSet
+            }
+            Handler::Read(ReadFn::Stream(_)) | Handler::Write(WriteFn::Stream(_), ..) => {
                 CollectionKind::Stream
             }
         }
@@ -283,11 +285,11 @@ impl CollectionCall {
         let Handler::Read(reader) = &self.command.handler else { return Err(Rejection::WrongType) };
         let arguments = &self.arguments[..];
         match (reader, collection) {
-            (Reader::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Reader::List(run), Collection::List(list)) => run(list, arguments, budget),
-            (Reader::Set(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Reader::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Reader::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            (ReadFn::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (ReadFn::List(run), Collection::List(list)) => run(list, arguments, budget),
+            (ReadFn::Set(run), Collection::Set(set)) => run(set, arguments, budget),
+            (ReadFn::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (ReadFn::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
             _ => Err(Rejection::WrongType),
         }
     }
@@ -323,11 +325,11 @@ impl CollectionCall {
             return self.execute_read(Some(collection), budget);
         };
         match (writer, collection) {
-            (Writer::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
-            (Writer::List(run), Collection::List(list)) => run(list, arguments, budget),
-            (Writer::Set(run), Collection::Set(set)) => run(set, arguments, budget),
-            (Writer::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
-            (Writer::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
+            (WriteFn::Hash(run), Collection::Hash(hash)) => run(hash, arguments, budget),
+            (WriteFn::List(run), Collection::List(list)) => run(list, arguments, budget),
+            (WriteFn::Set(run), Collection::Set(set)) => run(set, arguments, budget),
+            (WriteFn::Zset(run), Collection::SortedSet(set)) => run(set, arguments, budget),
+            (WriteFn::Stream(run), Collection::Stream(stream)) => run(stream, arguments, budget),
             _ => Err(Rejection::WrongType),
         }
     }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::arguments::{double, integer, is_keyword, redis_error, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Reader, Work, read};
+use super::dispatch::{CollectionCommand, CommandResult, ReadFn, Work, read};
 use super::{CollectionReply, SortedSet};
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
@@ -15,11 +15,11 @@ use crate::reply_budget::ReplyBudget;
 /// The geospatial commands. `geoquery` executes all other searches, whose name is its first argument. If the
 /// search stores its result, the reply is the members with their new scores, and the caller writes them.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    read("geodist", Reader::Zset(geodist), Work::Limited),
-    read("geohash", Reader::Zset(geohash), Work::Limited),
-    read("geopos", Reader::Zset(geopos), Work::Limited),
-    read("geosearch", Reader::Zset(geosearch), Work::Distances).checks_type_first(|_| true),
-    read("geoquery", Reader::Zset(geoquery), Work::Distances).checks_type_first(|_| true),
+    read("geodist", ReadFn::Zset(geodist), Work::Limited),
+    read("geohash", ReadFn::Zset(geohash), Work::Limited),
+    read("geopos", ReadFn::Zset(geopos), Work::Limited),
+    read("geosearch", ReadFn::Zset(geosearch), Work::Distances).checks_type_first(|_| true),
+    read("geoquery", ReadFn::Zset(geoquery), Work::Distances).checks_type_first(|_| true),
 ];
 
 const LONGITUDE_MAX: f64 = 180.0;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
 
 use super::arguments::{Sampler, arity_error, count_and_option, exactly, integer, redis_error, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
+use super::dispatch::{CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, Hash, NameAndValue};
 use crate::decimal;
@@ -13,25 +13,26 @@ use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    write("hset", Writer::Hash(hset), Work::Limited, Growth::Data, Event::Own).accepts(are_pairs),
-    write("hmset", Writer::Hash(hmset), Work::Limited, Growth::Data, Event::Named("hset")).accepts(are_pairs),
-    write("hsetnx", Writer::Hash(hsetnx), Work::Limited, Growth::Data, Event::Named("hset")),
-    write("hdel", Writer::Hash(hdel), Work::Limited, Growth::None, Event::Own),
-    write("hincrby", Writer::Hash(hincrby), Work::Limited, Growth::Data, Event::Own),
-    write("hincrbyfloat", Writer::Hash(hincrbyfloat), Work::Decimal, Growth::Data, Event::Own),
-    read("hget", Reader::Hash(hget), Work::Limited),
-    read("hmget", Reader::Hash(hmget), Work::Limited),
-    read("hgetall", Reader::Hash(hgetall), Work::Limited)
+    write("hset", WriteFn::Hash(hset), Work::Limited, Growth::Data, Event::Own).accepts(are_pairs),
+    write("hmset", WriteFn::Hash(hmset), Work::Limited, Growth::Data, Event::Named("hset"))
+        .accepts(are_pairs),
+    write("hsetnx", WriteFn::Hash(hsetnx), Work::Limited, Growth::Data, Event::Named("hset")),
+    write("hdel", WriteFn::Hash(hdel), Work::Limited, Growth::None, Event::Own),
+    write("hincrby", WriteFn::Hash(hincrby), Work::Limited, Growth::Data, Event::Own),
+    write("hincrbyfloat", WriteFn::Hash(hincrbyfloat), Work::Decimal, Growth::Data, Event::Own),
+    read("hget", ReadFn::Hash(hget), Work::Limited),
+    read("hmget", ReadFn::Hash(hmget), Work::Limited),
+    read("hgetall", ReadFn::Hash(hgetall), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Pairs))),
-    read("hkeys", Reader::Hash(hkeys), Work::Limited)
+    read("hkeys", ReadFn::Hash(hkeys), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Names))),
-    read("hvals", Reader::Hash(hvals), Work::Limited)
+    read("hvals", ReadFn::Hash(hvals), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Values))),
-    read("hlen", Reader::Hash(hlen), Work::Limited),
-    read("hstrlen", Reader::Hash(hstrlen), Work::Limited),
-    read("hexists", Reader::Hash(hexists), Work::Limited),
-    read("hrandfield", Reader::Hash(hrandfield), Work::Limited).with_seed(),
-    read("hscan", Reader::Hash(hscan), Work::Scan),
+    read("hlen", ReadFn::Hash(hlen), Work::Limited),
+    read("hstrlen", ReadFn::Hash(hstrlen), Work::Limited),
+    read("hexists", ReadFn::Hash(hexists), Work::Limited),
+    read("hrandfield", ReadFn::Hash(hrandfield), Work::Limited).with_seed(),
+    read("hscan", ReadFn::Hash(hscan), Work::Scan),
 ];
 
 fn hset(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::arguments::{integer, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
+use super::dispatch::{CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write};
 use super::hash::value_of;
 use super::{CollectionReply, Hash};
 use crate::growth::Growth;
@@ -19,20 +19,26 @@ use crate::reply_budget::ReplyBudget;
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     write(
         "hexpire",
-        Writer::Hash(hexpire),
+        WriteFn::Hash(hexpire),
         Work::Limited,
         Growth::Metadata,
         Event::ByArguments(expiry_events),
     )
     .with_group_time(),
-    write("hgetex", Writer::Hash(hgetex), Work::Limited, Growth::Metadata, Event::ByArguments(expiry_events))
+    write(
+        "hgetex",
+        WriteFn::Hash(hgetex),
+        Work::Limited,
+        Growth::Metadata,
+        Event::ByArguments(expiry_events),
+    )
+    .with_group_time(),
+    write("hsetex", WriteFn::Hash(hsetex), Work::Limited, Growth::Data, Event::ByArguments(hsetex_events))
         .with_group_time(),
-    write("hsetex", Writer::Hash(hsetex), Work::Limited, Growth::Data, Event::ByArguments(hsetex_events))
-        .with_group_time(),
-    write("halign", Writer::Hash(halign), Work::Limited, Growth::None, Event::None).with_group_time(),
-    write("hpersist", Writer::Hash(hpersist), Work::Limited, Growth::None, Event::Own),
-    write("hgetdel", Writer::Hash(hgetdel), Work::Limited, Growth::None, Event::Named("hdel")),
-    read("hdeadlines", Reader::Hash(hdeadlines), Work::Limited).with_group_time(),
+    write("halign", WriteFn::Hash(halign), Work::Limited, Growth::None, Event::None).with_group_time(),
+    write("hpersist", WriteFn::Hash(hpersist), Work::Limited, Growth::None, Event::Own),
+    write("hgetdel", WriteFn::Hash(hgetdel), Work::Limited, Growth::None, Event::Named("hdel")),
+    read("hdeadlines", ReadFn::Hash(hdeadlines), Work::Limited).with_group_time(),
 ];
 
 /// Redis's replies for one field.

@@ -9,7 +9,7 @@ use super::arguments::{
     arity_error, exactly, integer, is_keyword, negatable, parse_index, parse_index_range, positive,
     redis_error, syntax_error,
 };
-use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
+use super::dispatch::{CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write};
 use super::selection::{Projection, Selection};
 use super::{Collection, CollectionReply, PagedList};
 use crate::growth::Growth;
@@ -17,20 +17,20 @@ use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    write("lpush", Writer::List(lpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
-    write("rpush", Writer::List(rpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
-    write("lpushx", Writer::List(lpushx), Work::Limited, Growth::Data, Event::Named("lpush")),
-    write("rpushx", Writer::List(rpushx), Work::Limited, Growth::Data, Event::Named("rpush")),
-    write("lpop", Writer::List(lpop), Work::Limited, Growth::None, Event::Own),
-    write("rpop", Writer::List(rpop), Work::Limited, Growth::None, Event::Own),
-    write("lset", Writer::List(lset), Work::Limited, Growth::Data, Event::Own),
-    write("lrem", Writer::List(lrem), Work::Scan, Growth::None, Event::Own),
-    write("ltrim", Writer::List(ltrim), Work::Limited, Growth::None, Event::Own),
-    write("linsert", Writer::List(linsert), Work::Scan, Growth::Data, Event::Own),
-    read("llen", Reader::List(llen), Work::Limited),
-    read("lindex", Reader::List(lindex), Work::Limited),
-    read("lrange", Reader::List(lrange), Work::Limited).selects(select_range),
-    read("lpos", Reader::List(lpos), Work::Scan),
+    write("lpush", WriteFn::List(lpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("rpush", WriteFn::List(rpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("lpushx", WriteFn::List(lpushx), Work::Limited, Growth::Data, Event::Named("lpush")),
+    write("rpushx", WriteFn::List(rpushx), Work::Limited, Growth::Data, Event::Named("rpush")),
+    write("lpop", WriteFn::List(lpop), Work::Limited, Growth::None, Event::Own),
+    write("rpop", WriteFn::List(rpop), Work::Limited, Growth::None, Event::Own),
+    write("lset", WriteFn::List(lset), Work::Limited, Growth::Data, Event::Own),
+    write("lrem", WriteFn::List(lrem), Work::Scan, Growth::None, Event::Own),
+    write("ltrim", WriteFn::List(ltrim), Work::Limited, Growth::None, Event::Own),
+    write("linsert", WriteFn::List(linsert), Work::Scan, Growth::Data, Event::Own),
+    read("llen", ReadFn::List(llen), Work::Limited),
+    read("lindex", ReadFn::List(lindex), Work::Limited),
+    read("lrange", ReadFn::List(lrange), Work::Limited).selects(select_range),
+    read("lpos", ReadFn::List(lpos), Work::Scan),
 ];
 
 fn lpush(list: &mut PagedList, elements: &[Bytes], _: &mut ReplyBudget) -> CommandResult {

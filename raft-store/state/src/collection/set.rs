@@ -4,23 +4,23 @@ use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
 
 use super::arguments::{Sampler, exactly, positive, syntax_error};
-use super::dispatch::{CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write};
+use super::dispatch::{CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write};
 use super::selection::{Projection, Selection};
 use super::{CollectionReply, Dict, hash};
 use crate::growth::Growth;
 use crate::reply_budget::ReplyBudget;
 
 pub(super) const COMMANDS: &[CollectionCommand] = &[
-    write("sadd", Writer::Set(sadd), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
-    write("srem", Writer::Set(srem), Work::Limited, Growth::None, Event::Own),
-    write("spop", Writer::Set(spop), Work::Limited, Growth::None, Event::Own).with_seed(),
-    read("scard", Reader::Set(scard), Work::Limited),
-    read("sismember", Reader::Set(sismember), Work::Limited),
-    read("smismember", Reader::Set(smismember), Work::Limited),
-    read("smembers", Reader::Set(smembers), Work::Limited)
+    write("sadd", WriteFn::Set(sadd), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
+    write("srem", WriteFn::Set(srem), Work::Limited, Growth::None, Event::Own),
+    write("spop", WriteFn::Set(spop), Work::Limited, Growth::None, Event::Own).with_seed(),
+    read("scard", ReadFn::Set(scard), Work::Limited),
+    read("sismember", ReadFn::Set(sismember), Work::Limited),
+    read("smismember", ReadFn::Set(smismember), Work::Limited),
+    read("smembers", ReadFn::Set(smembers), Work::Limited)
         .selects(|all, _| Some(Selection::all(all, Projection::Names))),
-    read("srandmember", Reader::Set(srandmember), Work::Limited).with_seed(),
-    read("sscan", Reader::Set(sscan), Work::Scan),
+    read("srandmember", ReadFn::Set(srandmember), Work::Limited).with_seed(),
+    read("sscan", ReadFn::Set(sscan), Work::Scan),
 ];
 
 /// The most members of a set with the `intset` encoding, as in Redis.

@@ -10,15 +10,15 @@ use super::group_tables::{ConsumerGroupId, PendingChanges};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, redis_error, syntax_error};
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Event, Work, Writer, write};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, Event, Work, WriteFn, write};
 use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    write("xdelex", Writer::Stream(xdelex), Work::Limited, Growth::None, Event::Named("xdel"))
+    write("xdelex", WriteFn::Stream(xdelex), Work::Limited, Growth::None, Event::Named("xdel"))
         .checks_type_first(|_| true),
-    write("xackdel", Writer::Stream(xackdel), Work::Limited, Growth::None, Event::Named("xdel"))
+    write("xackdel", WriteFn::Stream(xackdel), Work::Limited, Growth::None, Event::Named("xdel"))
         .checks_type_first(|_| true),
 ];
 

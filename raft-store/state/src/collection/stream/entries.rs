@@ -9,7 +9,7 @@ use super::trim::trim;
 use super::{EntryStream, StreamEntry, StreamId};
 use crate::collection::arguments::{arity_error, exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{
-    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+    CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write,
 };
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply};
@@ -20,17 +20,17 @@ use crate::reply_budget::ReplyBudget;
 /// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
 /// ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    write("xadd", Writer::Stream(xadd), Work::Limited, Growth::Data, Event::Own).with_wall_clock(),
-    write("xdel", Writer::Stream(xdel), Work::Limited, Growth::None, Event::Own),
-    write("xtrim", Writer::Stream(xtrim), Work::Limited, Growth::None, Event::Own),
-    write("xsetid", Writer::Stream(xsetid), Work::Limited, Growth::Data, Event::Own),
-    read("xlen", Reader::Stream(xlen), Work::Limited),
-    read("xrange", Reader::Stream(xrange), Work::Limited)
+    write("xadd", WriteFn::Stream(xadd), Work::Limited, Growth::Data, Event::Own).with_wall_clock(),
+    write("xdel", WriteFn::Stream(xdel), Work::Limited, Growth::None, Event::Own),
+    write("xtrim", WriteFn::Stream(xtrim), Work::Limited, Growth::None, Event::Own),
+    write("xsetid", WriteFn::Stream(xsetid), Work::Limited, Growth::Data, Event::Own),
+    read("xlen", ReadFn::Stream(xlen), Work::Limited),
+    read("xrange", ReadFn::Stream(xrange), Work::Limited)
         .selects(|stream, arguments| select_range(stream, arguments, false)),
-    read("xrevrange", Reader::Stream(xrevrange), Work::Limited)
+    read("xrevrange", ReadFn::Stream(xrevrange), Work::Limited)
         .selects(|stream, arguments| select_range(stream, arguments, true)),
-    read("xread", Reader::Stream(xread), Work::Limited).checks_type_first(|_| true),
-    read("xlast", Reader::Stream(xlast), Work::Limited),
+    read("xread", ReadFn::Stream(xread), Work::Limited).checks_type_first(|_| true),
+    read("xlast", ReadFn::Stream(xlast), Work::Limited),
 ];
 
 /// The bytes that an entry id is charged in a reply: the length of a typical id as text.

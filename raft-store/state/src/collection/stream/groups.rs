@@ -10,7 +10,7 @@ use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{exactly, integer, is_keyword, redis_error, syntax_error};
 use crate::collection::dispatch::{
-    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+    CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write,
 };
 use crate::growth::Growth;
 use crate::rejection::Rejection;
@@ -18,17 +18,17 @@ use crate::reply_budget::ReplyBudget;
 
 /// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    write("xgroup", Writer::Stream(xgroup), Work::Limited, Growth::Data, Event::ByArguments(xgroup_events))
+    write("xgroup", WriteFn::Stream(xgroup), Work::Limited, Growth::Data, Event::ByArguments(xgroup_events))
         .checks_type_first(has_valid_options)
         .with_wall_clock(),
-    write("xreadgroup", Writer::Stream(xreadgroup), Work::Limited, Growth::Metadata, Event::None)
+    write("xreadgroup", WriteFn::Stream(xreadgroup), Work::Limited, Growth::Metadata, Event::None)
         .with_wall_clock(),
-    read("xidle", Reader::Stream(xidle), Work::Limited),
-    write("xack", Writer::Stream(xack), Work::Limited, Growth::None, Event::None),
-    write("xclaim", Writer::Stream(xclaim), Work::Limited, Growth::Metadata, Event::None).with_wall_clock(),
-    write("xautoclaim", Writer::Stream(xautoclaim), Work::Scan, Growth::Metadata, Event::None)
+    read("xidle", ReadFn::Stream(xidle), Work::Limited),
+    write("xack", WriteFn::Stream(xack), Work::Limited, Growth::None, Event::None),
+    write("xclaim", WriteFn::Stream(xclaim), Work::Limited, Growth::Metadata, Event::None).with_wall_clock(),
+    write("xautoclaim", WriteFn::Stream(xautoclaim), Work::Scan, Growth::Metadata, Event::None)
         .with_wall_clock(),
-    read("xpending", Reader::Stream(xpending), Work::Scan).with_wall_clock(),
+    read("xpending", ReadFn::Stream(xpending), Work::Scan).with_wall_clock(),
 ];
 
 /// The error for a missing stream or group. Commands do not know their key, so the caller adds the names.

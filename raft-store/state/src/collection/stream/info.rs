@@ -8,12 +8,12 @@ use super::groups::{PENDING_REPLY_BYTES, subcommand_syntax};
 use super::{EntryStream, StreamId};
 use crate::collection::CollectionReply;
 use crate::collection::arguments::{integer, is_keyword, syntax_error};
-use crate::collection::dispatch::{CollectionCommand, CommandResult, Reader, Work, read};
+use crate::collection::dispatch::{CollectionCommand, CommandResult, ReadFn, Work, read};
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] =
-    &[read("xinfo", Reader::Stream(xinfo), Work::Scan).with_wall_clock()];
+    &[read("xinfo", ReadFn::Stream(xinfo), Work::Scan).with_wall_clock()];
 
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const INFO_ENTRIES: usize = 10;

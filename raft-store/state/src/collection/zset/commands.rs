@@ -10,7 +10,7 @@ use crate::collection::arguments::{
 };
 use crate::collection::dict::Update;
 use crate::collection::dispatch::{
-    CollectionCommand, CommandResult, Event, Reader, Work, Writer, read, write,
+    CollectionCommand, CommandResult, Event, ReadFn, Work, WriteFn, read, write,
 };
 use crate::collection::selection::{Projection, Selection};
 use crate::collection::{Collection, CollectionReply, Dict, SortedSet, hash};
@@ -19,35 +19,35 @@ use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
-    write("zadd", Writer::Zset(zadd), Work::Limited, Growth::Data, Event::Own).accepts(are_scores_valid),
-    write("zincrby", Writer::Zset(zincrby), Work::Limited, Growth::Data, Event::Named("zincr")),
-    write("zrem", Writer::Zset(zrem), Work::Limited, Growth::None, Event::Own),
-    write("zremrangebyrank", Writer::Zset(zremrangebyrank), Work::Limited, Growth::None, Event::Own),
-    write("zremrangebyscore", Writer::Zset(zremrangebyscore), Work::Limited, Growth::None, Event::Own),
-    write("zremrangebylex", Writer::Zset(zremrangebylex), Work::Limited, Growth::None, Event::Own),
-    write("zpopmin", Writer::Zset(zpopmin), Work::Limited, Growth::None, Event::Own),
-    write("zpopmax", Writer::Zset(zpopmax), Work::Limited, Growth::None, Event::Own),
-    read("zcard", Reader::Zset(zcard), Work::Limited),
-    read("zscore", Reader::Zset(zscore), Work::Limited),
-    read("zmscore", Reader::Zset(zmscore), Work::Limited),
-    read("zcount", Reader::Zset(zcount), Work::Limited),
-    read("zlexcount", Reader::Zset(zlexcount), Work::Limited),
-    read("zrank", Reader::Zset(zrank), Work::Limited),
-    read("zrevrank", Reader::Zset(zrevrank), Work::Limited),
-    read("zrange", Reader::Zset(zrange), Work::Limited)
+    write("zadd", WriteFn::Zset(zadd), Work::Limited, Growth::Data, Event::Own).accepts(are_scores_valid),
+    write("zincrby", WriteFn::Zset(zincrby), Work::Limited, Growth::Data, Event::Named("zincr")),
+    write("zrem", WriteFn::Zset(zrem), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebyrank", WriteFn::Zset(zremrangebyrank), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebyscore", WriteFn::Zset(zremrangebyscore), Work::Limited, Growth::None, Event::Own),
+    write("zremrangebylex", WriteFn::Zset(zremrangebylex), Work::Limited, Growth::None, Event::Own),
+    write("zpopmin", WriteFn::Zset(zpopmin), Work::Limited, Growth::None, Event::Own),
+    write("zpopmax", WriteFn::Zset(zpopmax), Work::Limited, Growth::None, Event::Own),
+    read("zcard", ReadFn::Zset(zcard), Work::Limited),
+    read("zscore", ReadFn::Zset(zscore), Work::Limited),
+    read("zmscore", ReadFn::Zset(zmscore), Work::Limited),
+    read("zcount", ReadFn::Zset(zcount), Work::Limited),
+    read("zlexcount", ReadFn::Zset(zlexcount), Work::Limited),
+    read("zrank", ReadFn::Zset(zrank), Work::Limited),
+    read("zrevrank", ReadFn::Zset(zrevrank), Work::Limited),
+    read("zrange", ReadFn::Zset(zrange), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, false, true)),
-    read("zrevrange", Reader::Zset(zrevrange), Work::Limited)
+    read("zrevrange", ReadFn::Zset(zrevrange), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Rank, true, false)),
-    read("zrangebyscore", Reader::Zset(zrangebyscore), Work::Limited)
+    read("zrangebyscore", ReadFn::Zset(zrangebyscore), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, false, false)),
-    read("zrevrangebyscore", Reader::Zset(zrevrangebyscore), Work::Limited)
+    read("zrevrangebyscore", ReadFn::Zset(zrevrangebyscore), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Score, true, false)),
-    read("zrangebylex", Reader::Zset(zrangebylex), Work::Limited)
+    read("zrangebylex", ReadFn::Zset(zrangebylex), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, false, false)),
-    read("zrevrangebylex", Reader::Zset(zrevrangebylex), Work::Limited)
+    read("zrevrangebylex", ReadFn::Zset(zrevrangebylex), Work::Limited)
         .selects(|set, arguments| select_range(set, arguments, RangeBy::Lex, true, false)),
-    read("zrandmember", Reader::Zset(zrandmember), Work::Limited).with_seed(),
-    read("zscan", Reader::Zset(zscan), Work::Scan),
+    read("zrandmember", ReadFn::Zset(zrandmember), Work::Limited).with_seed(),
+    read("zscan", ReadFn::Zset(zscan), Work::Scan),
 ];
 
 /// The options of `ZADD`.
