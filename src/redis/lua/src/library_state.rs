@@ -43,7 +43,7 @@ struct Instruction {
 
 /// Returns whether no call of a library's functions can leave state for another call.
 pub(super) fn is_stateless(bytecode: &[u8]) -> bool {
-    let main = bytecode.get(HEADER_BYTES..).and_then(|rest| Reader(rest).prototype());
+    let main = bytecode.get(HEADER_BYTES..).and_then(|rest| BytecodeReader(rest).prototype());
     main.is_some_and(|main| main.assigned_captures().is_empty() && main.shares_only_immutable_values())
 }
 
@@ -112,9 +112,9 @@ impl Prototype {
 }
 
 /// The unread part of the output of `lua_dump`.
-struct Reader<'a>(&'a [u8]);
+struct BytecodeReader<'a>(&'a [u8]);
 
-impl Reader<'_> {
+impl BytecodeReader<'_> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.0.split_off(..N)?.try_into().ok()
     }
