@@ -19,7 +19,7 @@ use quorate_cli_io::output::{Format, Output, warn};
 use quorate_config::load::load_with_origins;
 use quorate_config::settings::SETTINGS;
 
-use self::syntax::Reader;
+use self::syntax::DirectiveReader;
 pub(crate) use self::translation::Translation;
 use crate::config::{Sources, as_toml, invalid_config};
 use crate::{serve, version_and_docs};
@@ -61,7 +61,7 @@ pub(crate) fn run_server() -> Result<(), Failure> {
 /// Fails with exit code 2 if a file cannot be read, or a directive stops the start.
 pub(crate) fn read(file: Option<&Path>, arguments: &[String]) -> Result<Translation, Failure> {
     let translate = || {
-        let mut reader = Reader::default();
+        let mut reader = DirectiveReader::default();
         let defaults = std::env::var_os(DEFAULTS_VARIABLE).unwrap_or_default();
         reader.read_text(defaults.as_encoded_bytes(), DEFAULTS_VARIABLE)?;
         if let Some(file) = file {

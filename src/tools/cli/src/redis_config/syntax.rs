@@ -32,14 +32,14 @@ impl Directive {
 
 /// Collects directives in the order in which they take effect. An included file follows its `include`.
 #[derive(Default)]
-pub(super) struct Reader {
+pub(super) struct DirectiveReader {
     pub(super) directives: Vec<Directive>,
     /// The directory to which Redis has changed by now, because of `dir`.
     dir: PathBuf,
     include_depth: usize,
 }
 
-impl Reader {
+impl DirectiveReader {
     /// Reads the arguments of `redis-server`: a file, `-` for the standard input, and flags. Each is
     /// optional.
     pub(super) fn read_command_line(&mut self, mut arguments: &[String]) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use super::*;
 
 /// Translates a file and flags. `|` separates the flags and their values.
 fn translate(file: &str, flags: &str) -> anyhow::Result<Translation> {
-    let mut reader = Reader::default();
+    let mut reader = DirectiveReader::default();
     reader.read_text(file.as_bytes(), "redis.conf")?;
     reader.read_command_line(&flags.split_terminator('|').map(str::to_owned).collect::<Vec<_>>())?;
     translation::translate(&reader.directives)
