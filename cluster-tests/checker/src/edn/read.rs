@@ -21,7 +21,7 @@ pub(super) fn history(forms: Vec<Value>, subject: Subject) -> anyhow::Result<Vec
             other => vec![other],
         })
         .collect();
-    Reader { subject, keyed: is_keyed(&maps) }.pair(&maps)
+    HistoryReader { subject, keyed: is_keyed(&maps) }.pair(&maps)
 }
 
 /// Whether a map is an operation of a client, and not of the nemesis.
@@ -43,12 +43,12 @@ fn is_keyed(maps: &[Value]) -> bool {
         })
 }
 
-struct Reader {
+struct HistoryReader {
     subject: Subject,
     keyed: bool,
 }
 
-impl Reader {
+impl HistoryReader {
     fn pair(&self, maps: &[Value]) -> anyhow::Result<Vec<Operation>> {
         let mut history: Vec<Operation> = Vec::new();
         let mut running: HashMap<u64, usize> = HashMap::new();
