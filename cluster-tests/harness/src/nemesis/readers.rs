@@ -54,7 +54,7 @@ impl Readers {
             for number in 0..readers {
                 let client = FIRST_CLIENT + node * READERS + number;
                 let random = StdRng::seed_from_u64(seed ^ client.wrapping_mul(SEED_STEP));
-                let reader = Reader {
+                let reader = ReadingClient {
                     client,
                     node,
                     address,
@@ -82,7 +82,7 @@ impl Readers {
     }
 }
 
-struct Reader {
+struct ReadingClient {
     client: u64,
     node: u64,
     address: SocketAddr,
@@ -93,7 +93,7 @@ struct Reader {
     http: Client,
 }
 
-impl Reader {
+impl ReadingClient {
     async fn run(mut self, stopped: tokio::sync::watch::Receiver<bool>) -> Vec<Operation> {
         let mut history = Vec::new();
         while !*stopped.borrow() {
