@@ -56,13 +56,13 @@ impl Quotas {
             });
             let enforcements: Vec<_> = enforcements.collect();
 
-            let round = async {
+            let work = async {
                 join_all(enforcements).await;
                 self.exchange_frequencies(&groups, iteration).await;
-                self.storage.activity.next_round(RECONCILE_INTERVAL).await;
+                self.storage.activity.next_iteration(RECONCILE_INTERVAL).await;
             };
             tokio::select! {
-                () = round => {}
+                () = work => {}
                 _ = changed.changed() => {}
                 _ = limits_changed.changed() => {}
             }
@@ -74,7 +74,7 @@ impl Quotas {
         loop {
             let groups: Vec<_> = self.storage.data_groups().collect();
             join_all(groups.iter().map(|group| group.quotas().remove_invalidated())).await;
-            self.storage.activity.next_round(RECONCILE_INTERVAL).await;
+            self.storage.activity.next_iteration(RECONCILE_INTERVAL).await;
         }
     }
 

@@ -55,7 +55,7 @@ impl Reconciler {
                 _ = changed.changed() => {}
                 () = self.reconcile_soon.notified() => {}
                 () = self.storage.repaired.notified() => {}
-                () = self.storage.activity.next_round(RECONCILE_INTERVAL) => {}
+                () = self.storage.activity.next_iteration(RECONCILE_INTERVAL) => {}
             }
         }
     }

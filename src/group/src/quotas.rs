@@ -100,10 +100,10 @@ impl ReplicaQuotas {
         self.leadership.applied.evictor.idle.record_remote(report, self.leadership.now_ms());
     }
 
-    /// Returns one chunk of this replica's access frequencies. Successive values of `round` cycle through the
-    /// chunks.
-    pub fn frequency_chunk(&self, round: usize) -> Option<FrequencyChunk> {
-        self.leadership.applied.evictor.frequency_chunk(&self.leadership.map.read(), round)
+    /// Returns one chunk of this replica's access frequencies. Successive values of `iteration` cycle
+    /// through the chunks.
+    pub fn frequency_chunk(&self, iteration: usize) -> Option<FrequencyChunk> {
+        self.leadership.applied.evictor.frequency_chunk(&self.leadership.map.read(), iteration)
     }
 
     /// Merges a chunk of another replica's access frequencies, and returns the merged chunk.

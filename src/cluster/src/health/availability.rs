@@ -160,7 +160,7 @@ impl Availability {
             }
 
             tokio::select! {
-                () = self.storage.activity.next_round(interval) => {}
+                () = self.storage.activity.next_iteration(interval) => {}
                 () = changes.next() => {}
                 _ = reports.changed() => {}
             }

@@ -154,7 +154,7 @@ impl NodeMonitor {
             }
 
             self.transfer_leaders_if_disk_full().await;
-            self.storage.activity.next_round(RECONCILE_INTERVAL).await;
+            self.storage.activity.next_iteration(RECONCILE_INTERVAL).await;
         }
     }
 }

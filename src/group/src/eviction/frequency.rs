@@ -140,9 +140,9 @@ impl FrequencyTable {
         }
     }
 
-    /// Exports a chunk for another replica. Successive values of `round` cycle through the chunks.
-    pub(super) fn export_chunk(&self, round: usize, version: u64) -> FrequencyChunk {
-        let chunk = round % self.chunks.len();
+    /// Exports a chunk for another replica. Successive values of `iteration` cycle through the chunks.
+    pub(super) fn export_chunk(&self, iteration: usize, version: u64) -> FrequencyChunk {
+        let chunk = iteration % self.chunks.len();
         let cells = self.chunks[chunk].get().into_iter().flatten().flatten();
         let cells = cells.map(|cell| cell.load(Ordering::Relaxed)).collect();
         FrequencyChunk { keys: self.keys, chunk, version, cells }
@@ -329,9 +329,9 @@ mod tests {
         }
         follower.touch(key(500), 20);
         leader.put(key(2), QueueState::Evicted, 0, 30);
-        for round in 0..3 {
-            leader.merge(&follower.export_chunk(round, 25), 30);
-            follower.merge(&leader.export_chunk(round, 30), 25);
+        for iteration in 0..3 {
+            leader.merge(&follower.export_chunk(iteration, 25), 30);
+            follower.merge(&leader.export_chunk(iteration, 30), 25);
         }
         for slot in 0..1000 {
             assert_eq!(follower.usage(key(slot), 30), leader.usage(key(slot), 30), "{slot}");

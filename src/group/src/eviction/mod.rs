@@ -405,8 +405,8 @@ impl Evictor {
         self.sweep.step(map, Instant::now())
     }
 
-    pub(crate) fn frequency_chunk(&self, map: &TtlMap, round: usize) -> Option<FrequencyChunk> {
-        Some(self.frequency.read().as_ref()?.export_chunk(round, map.version()))
+    pub(crate) fn frequency_chunk(&self, map: &TtlMap, iteration: usize) -> Option<FrequencyChunk> {
+        Some(self.frequency.read().as_ref()?.export_chunk(iteration, map.version()))
     }
 
     /// Merges a chunk from another replica and returns the merged chunk. If the tables differ in size, the

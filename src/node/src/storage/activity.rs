@@ -32,7 +32,7 @@ impl Activity {
     }
 
     /// Waits for a task's next iteration: for `interval`, and then as [`Self::resumed`] does.
-    pub async fn next_round(&self, interval: Duration) {
+    pub async fn next_iteration(&self, interval: Duration) {
         sleep(interval).await;
         self.resumed().await;
     }

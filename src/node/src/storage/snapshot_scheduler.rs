@@ -146,7 +146,7 @@ impl Storage {
         loop {
             let before = self.map_bytes();
             tokio::select! {
-                () = self.activity.next_round(SNAPSHOT_CHECK_INTERVAL) => {}
+                () = self.activity.next_iteration(SNAPSHOT_CHECK_INTERVAL) => {}
                 () = self.disk.needs_purge.notified() => {}
             }
 
@@ -211,7 +211,7 @@ impl Storage {
         let mut measured_at = Instant::now();
         let mut written_before = deps.log.stats().written_bytes;
         loop {
-            self.activity.next_round(PACE_INTERVAL).await;
+            self.activity.next_iteration(PACE_INTERVAL).await;
 
             let now = Instant::now();
             let written = deps.log.stats().written_bytes;
