@@ -305,7 +305,7 @@ pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 
 /// Maximum passes of copying dirty keys before the cut-over, however many remain.
-pub const MIGRATION_ROUNDS_MAX: usize = 8;
+pub const MIGRATION_PASSES_MAX: usize = 8;
 
 /// Timeout of one migration step, and how long a slot migration retries before it fails.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -109,16 +109,16 @@ impl Members {
     }
 
     /// Waits until a learner responds and has caught up. As in Ongaro's dissertation (section 4.2.1), the
-    /// learner receives the log in catch-up rounds, each of which ends at the entry that was the leader's
-    /// last when it began. The learner has caught up once such a round is short. A limit on the number of
+    /// learner receives the log in catch-up passes, each of which ends at the entry that was the leader's
+    /// last when it began. The learner has caught up once such a pass is short. A limit on the number of
     /// missing entries would not work, because a learner behind a slow link might never meet it.
     ///
     /// openraft's own wait is not enough: if the log is short, it counts a learner that never responded as
     /// caught up.
     async fn await_learner(&self, node: NodeId) -> Result<(), ChangeError> {
         let mut responded_at = Instant::now();
-        let mut round_began = responded_at;
-        let mut round_end = self.status.metrics().last_log_index;
+        let mut pass_began = responded_at;
+        let mut pass_end = self.status.metrics().last_log_index;
         let mut received = (None, None);
         let mut stalls_at = responded_at + LEARNER_STALLED_MAX;
 
@@ -130,12 +130,12 @@ impl Members {
 
             if self.status.acked_within(&metrics, node, VOTER_ACKED_WITHIN) {
                 responded_at = now;
-                let is_short = now - round_began < HEALTHY_WITHIN;
-                if matched >= round_end && is_short && self.status.is_caught_up(&metrics, node) {
+                let is_short = now - pass_began < HEALTHY_WITHIN;
+                if matched >= pass_end && is_short && self.status.is_caught_up(&metrics, node) {
                     return Ok(());
-                } else if matched >= round_end {
-                    round_began = now;
-                    round_end = metrics.last_log_index;
+                } else if matched >= pass_end {
+                    pass_began = now;
+                    pass_end = metrics.last_log_index;
                 }
             }
 

@@ -100,14 +100,14 @@ pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
 /// A pass that copies changes to large values counts as short if it has at most this many chunks.
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 /// The most passes in which a cross-group write catches up with a large value before it latches its keys.
-pub const CATCH_UP_ROUNDS_MAX: usize = 8;
+pub const CATCH_UP_PASSES_MAX: usize = 8;
 /// How much later than its deadline a command on large collections, or the transfer of a script's result, may
 /// end.
 pub const WORKER_EXTENSION_MAX: Duration = Duration::from_secs(45);
 /// The bandwidth for which the timeout of a large message allows.
 pub const SLOW_LINK_BYTES_PER_SECOND: usize = 1 << 20;
 /// The most attempts of an optimistic transaction that extend its deadline and then fail.
-pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_ROUNDS_MAX;
+pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_PASSES_MAX;
 /// How long a request waits for this node's replica to catch up before it fetches a collection from the
 /// leader.
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
@@ -185,7 +185,7 @@ pub const ORDERED_READS_MAX: usize = 256;
 /// resubmits the rest, with a new deadline.
 pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
 /// Maximum passes of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
-pub const SCAN_ROUNDS_MAX: usize = 32;
+pub const SCAN_PASSES_MAX: usize = 32;
 /// Factor by which a scan widens its slot range when the slots so far did not fill the page.
 pub const SCAN_WIDENING: usize = 4;
 /// Maximum number of groups queried in parallel for one scan page. With more, the page covers only some of

@@ -34,7 +34,7 @@ use super::large_values::{SentCollections, is_large};
 use crate::limits::{
     CLOCKS_COMPARED_MAX, CLOCKS_COMPARED_WITHIN, MIGRATION_CHUNK_BYTES, MIGRATION_CHUNKS_IN_FLIGHT,
     MIGRATION_DIRTY_KEYS_MAX, MIGRATION_IDLE_CHUNK_BYTES, MIGRATION_IDLE_VALID_FOR,
-    MIGRATION_KEEPALIVE_INTERVAL, MIGRATION_ROUNDS_MAX, MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR,
+    MIGRATION_KEEPALIVE_INTERVAL, MIGRATION_PASSES_MAX, MIGRATION_STEP_BYTES, MIGRATION_THROTTLE_FACTOR,
     MIGRATION_THROTTLE_PAUSE_MAX, migration_idle_step_bytes,
 };
 
@@ -187,7 +187,7 @@ impl SlotCopier {
         }
 
         // Catch up on the keys changed meanwhile, so that few are left for the cut-over.
-        for _ in 0..MIGRATION_ROUNDS_MAX {
+        for _ in 0..MIGRATION_PASSES_MAX {
             let changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
             let is_little = changed.len() <= MIGRATION_DIRTY_KEYS_MAX;
             let chunks = destination.copy(changed, followed.replica().now_ms()).await?;

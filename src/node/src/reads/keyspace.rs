@@ -19,7 +19,7 @@ use quorate_state::map::{Entry, KeyPage, Position, ScanRequest, SlotSpan, Usage}
 use tokio::time::Instant;
 
 use super::Reader;
-use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_ROUNDS_MAX, SCAN_WIDENING};
+use crate::limits::{RANDOM_SAMPLE, SCAN_GROUPS_MAX, SCAN_PASSES_MAX, SCAN_WIDENING};
 use crate::metadata::ClusterMetadata;
 use crate::routing::should_reroute;
 use crate::rpc::{GroupRead, GroupResponse};
@@ -117,7 +117,7 @@ impl Reader {
         let mut position = Some(from);
         let mut slots = self.slots_of_keys(limit, from.slot());
 
-        for _ in 0..SCAN_ROUNDS_MAX {
+        for _ in 0..SCAN_PASSES_MAX {
             let Some(from) = position else { break };
             let remaining = limit - page.rows.len();
             let walk = |slots: &[SlotSpan], groups: usize| {

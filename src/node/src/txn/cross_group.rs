@@ -16,7 +16,7 @@ use super::idempotent::IdempotentTxn;
 use super::optimistic::{Attempted, OptimisticTxn, OptimisticWork};
 use super::{CommitOptions, Coordinator, Work, not_applied};
 use crate::deadline::Deadline;
-use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_ROUNDS_MAX};
+use crate::limits::{CATCH_UP_CHUNKS_MAX, CATCH_UP_PASSES_MAX};
 use crate::reads::fetch::Fetched;
 use crate::{Read, ReadOk, WriteOk};
 
@@ -175,7 +175,7 @@ impl OptimisticWork for DependentWrite<'_> {
         };
         if optimistic.stage(&mut commands).await? > CATCH_UP_CHUNKS_MAX && optimistic.latches.is_none() {
             self.catch_ups += 1;
-            return Ok(if self.catch_ups < CATCH_UP_ROUNDS_MAX { Attempted::Staged } else { conflict() });
+            return Ok(if self.catch_ups < CATCH_UP_PASSES_MAX { Attempted::Staged } else { conflict() });
         }
 
         let dry_run_epoch = match command {

@@ -29,7 +29,7 @@ use super::psync::ReplicationStream;
 use super::redis_client::RedisReply;
 use super::validate::describe;
 use crate::limits::{
-    IMPORT_CATCH_UP_ROUNDS_MAX, IMPORT_COMPARED_BYTES_MAX, IMPORT_FETCH_KEYS, IMPORT_RECHECK_DELAY,
+    IMPORT_CATCH_UP_PASSES_MAX, IMPORT_COMPARED_BYTES_MAX, IMPORT_FETCH_KEYS, IMPORT_RECHECK_DELAY,
     IMPORT_RECHECKS_MAX, IMPORT_REPORTED_KEYS_MAX, IMPORT_SAMPLE_KEYS, IMPORT_TTL_TOLERANCE,
 };
 
@@ -88,7 +88,7 @@ impl RunningImport<'_, '_> {
     }
 
     pub(crate) async fn cut_over(&mut self, feed: &ReplicationStream) -> Result<CutOverReport, Failure> {
-        for _ in 0..IMPORT_CATCH_UP_ROUNDS_MAX {
+        for _ in 0..IMPORT_CATCH_UP_PASSES_MAX {
             if self.catch_up(feed).await? <= FEW_KEYS {
                 break;
             }

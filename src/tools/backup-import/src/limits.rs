@@ -16,7 +16,7 @@ pub(crate) const IMPORT_REPORTED_KEYS_MAX: usize = 20;
 pub(crate) const IMPORT_STREAM_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum number of catch-up passes before an import's cut-over stops writes at the source anyway.
-pub(crate) const IMPORT_CATCH_UP_ROUNDS_MAX: usize = 20;
+pub(crate) const IMPORT_CATCH_UP_PASSES_MAX: usize = 20;
 
 /// The number of keys of each namespace whose values a cut-over compares.
 pub(crate) const IMPORT_SAMPLE_KEYS: usize = 1000;

@@ -22,7 +22,7 @@ const TRANSFERS_IN_FLIGHT: usize = 4;
 /// How often a transfer is started before the key counts as failed.
 const TRANSFER_ATTEMPTS_MAX: usize = 3;
 /// The longest pause after a pass over the backlog, during which further changes are coalesced.
-const ROUND_PAUSE_MAX: Duration = Duration::from_secs(5);
+const PASS_PAUSE_MAX: Duration = Duration::from_secs(5);
 const FAILED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// With more rejected keys than this, the problem is not with single keys, and the mirror stops.
 const FAILED_KEYS_MAX: usize = 10_000;
@@ -70,7 +70,7 @@ impl<D: MirrorDestination> Mirror<D> {
             }
 
             if has_keys {
-                sleep(started.elapsed().min(ROUND_PAUSE_MAX)).await;
+                sleep(started.elapsed().min(PASS_PAUSE_MAX)).await;
             }
         }
     }
