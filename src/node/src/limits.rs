@@ -183,7 +183,7 @@ pub const CONSISTENT_READ_ATTEMPTS_MAX: usize = 3;
 pub const ORDERED_READS_MAX: usize = 256;
 /// Maximum number of attempts for one pipeline of reads, once its required reads are done. The caller
 /// resubmits the rest, with a new deadline.
-pub const ORDERED_READ_ROUNDS_MAX: usize = 64;
+pub const ORDERED_READ_BATCHES_MAX: usize = 64;
 /// Maximum passes of group queries for one scan page. The keys may be anywhere, and few may match the prefix.
 pub const SCAN_PASSES_MAX: usize = 32;
 /// Factor by which a scan widens its slot range when the slots so far did not fill the page.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Reader;
 use super::read::too_many_bytes;
-use crate::limits::{ORDERED_READ_ROUNDS_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
+use crate::limits::{ORDERED_READ_BATCHES_MAX, ORDERED_READS_MAX, PIPELINE_TIME_SLICE, READ_BATCH_BYTES_MAX};
 use crate::{Read, ReadOk};
 
 impl Reader {
@@ -26,15 +26,15 @@ impl Reader {
     ) -> Vec<Result<ReadOk>> {
         let mut results = Vec::new();
         let mut bytes = 0;
-        let mut rounds = 0;
+        let mut batches = 0;
         let started = Instant::now();
 
         while results.len() < reads.len() {
             let required = required.saturating_sub(results.len());
             // Stop after a time slice, so that several slow passes do not add up to a timeout.
-            let is_late = rounds > 0 && started.elapsed() >= PIPELINE_TIME_SLICE;
+            let is_late = batches > 0 && started.elapsed() >= PIPELINE_TIME_SLICE;
             let is_full = match required {
-                0 => is_late || bytes >= READ_RESPONSE_BYTES_MAX || rounds >= ORDERED_READ_ROUNDS_MAX,
+                0 => is_late || bytes >= READ_RESPONSE_BYTES_MAX || batches >= ORDERED_READ_BATCHES_MAX,
                 _ => bytes >= READ_BATCH_BYTES_MAX,
             };
             if is_full {
@@ -42,7 +42,7 @@ impl Reader {
                 break;
             }
 
-            let next = self.next_round(&reads[results.len()..]);
+            let next = self.next_batch(&reads[results.len()..]);
             // The reads of one group are in order anyway, unless they are retried.
             let has_one_group =
                 self.router.metadata.with(|metadata| metadata.groups.len() == 1) == Some(true);
@@ -60,7 +60,7 @@ impl Reader {
 
             found.truncate(count);
             bytes += found.iter().flatten().map(|found| self.result_bytes(found)).sum::<usize>();
-            rounds += 1;
+            batches += 1;
             results.append(&mut found);
             if is_cut && count >= required {
                 break;
@@ -71,7 +71,7 @@ impl Reader {
 
     /// Returns the reads of the next pass. It never ends between two keys of one group, which may belong to
     /// one command.
-    fn next_round<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
+    fn next_batch<'r>(&self, reads: &'r [Read]) -> &'r [Read] {
         let group_of = |at: usize| self.router.group_of(reads[at].key.slot()).ok();
         let end = (ORDERED_READS_MAX..reads.len()).find(|&at| group_of(at) != group_of(at - 1));
         &reads[..end.unwrap_or(reads.len())]
