@@ -105,7 +105,7 @@ impl<'a> CopyThrottle<'a> {
             self.copier.requests.router.storage.entries_written() > self.entries + self.concurrency as u64;
         *self.copier.disk_seen_idle.lock() = (!are_others).then(Instant::now);
         if !are_others {
-            self.begin_round(self.concurrency > 1);
+            self.begin_batch(self.concurrency > 1);
         }
         are_others
     }
@@ -122,10 +122,10 @@ impl<'a> CopyThrottle<'a> {
             tracing::debug!(?pause, "pausing the slot migration because of other writes");
             sleep(pause).await;
         }
-        self.begin_round(false);
+        self.begin_batch(false);
     }
 
-    fn begin_round(&mut self, was_undisturbed: bool) {
+    fn begin_batch(&mut self, was_undisturbed: bool) {
         let next = Self::begin(self.copier);
         *self = Self { was_undisturbed, entries: next.entries.max(self.entries), ..next };
     }
