@@ -99,14 +99,14 @@ pub(crate) fn run(arguments: &ExpiryArguments) -> anyhow::Result<Vec<Table>> {
 
 impl ExpiryArguments {
     fn filling(&self) -> impl Iterator<Item = CommandBatch> {
-        let expiry = |n| Expiry::AfterMs(deadline(n, self.expire));
+        let expiry = |n| Expiry::AfterMs(expiry_time(n, self.expire));
         packed(shuffled(self.keys, 0).map(move |n| set(n, self.value_bytes, expiry(n))), FILL_BATCH, 0)
     }
 
     /// A write to a key that does not expire meanwhile.
     fn write(&self, k: u64) -> Command {
         let n = self.expire + mix(k) % (self.keys - self.expire);
-        set(n, self.value_bytes, Expiry::AfterMs(deadline(n, self.expire)))
+        set(n, self.value_bytes, Expiry::AfterMs(expiry_time(n, self.expire)))
     }
 
     fn drive(&self) -> anyhow::Result<Run> {
@@ -144,7 +144,7 @@ impl ExpiryArguments {
                 proposed.extend(driver.step(replica, &mut samples).await?);
 
                 let now_ms = driver.now_ms();
-                let first = replica.map().read().next_deadline();
+                let first = replica.map().read().next_expiry_time();
                 pending_max = pending_max.max(pending(now_ms, first, self.expire));
 
                 let empty = first.is_none_or(|first| first >= LATER_MS);
@@ -184,7 +184,7 @@ impl ExpiryArguments {
 }
 
 /// When key `n` expires, ms after it is written: those below `expire` evenly within the burst.
-fn deadline(n: u64, expire: u64) -> u64 {
+fn expiry_time(n: u64, expire: u64) -> u64 {
     if n < expire { FIRST_DUE_MS + n * BURST_MS / expire } else { LATER_MS + mix(n) % LATER_MS }
 }
 
@@ -200,8 +200,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_fill_the_burst_evenly() {
-        let within = |from, to| (0..10_000).filter(|&n| (from..to).contains(&deadline(n, 1000))).count();
+    fn expiry_times_fill_the_burst_evenly() {
+        let within = |from, to| (0..10_000).filter(|&n| (from..to).contains(&expiry_time(n, 1000))).count();
         assert_eq!(within(0, FIRST_DUE_MS), 0);
         assert_eq!(within(FIRST_DUE_MS, FIRST_DUE_MS + BURST_MS / 2), 500);
         assert_eq!(within(FIRST_DUE_MS, FIRST_DUE_MS + BURST_MS), 1000);
@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn pending_counts_expired_keys_not_yet_removed() {
         let count = |now_ms, first| {
-            let due = |n: &u64| (first..=now_ms).contains(&deadline(*n, 5000));
+            let due = |n: &u64| (first..=now_ms).contains(&expiry_time(*n, 5000));
             (0..5000_u64).filter(due).count() as u64
         };
         for (now_ms, first) in

@@ -96,9 +96,9 @@ impl<F: FnMut(u64) -> Command> Driver<F> {
     }
 
     fn tick_is_due(&self, replica: &Replica) -> bool {
-        let deadline = replica.map().read().next_deadline();
+        let expiry_time = replica.map().read().next_expiry_time();
         let late = self.last_entry.elapsed() >= TICK_INTERVAL;
-        deadline.is_some_and(|deadline| late || deadline <= self.now_ms())
+        expiry_time.is_some_and(|expiry_time| late || expiry_time <= self.now_ms())
     }
 
     /// Drives for some time.

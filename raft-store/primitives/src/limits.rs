@@ -273,4 +273,4 @@ pub const DRY_RUN_REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The latest possible expiry time, in group time (ms): some 8,900 years. The expiry index has 48 bits for
 /// it.
-pub const DEADLINE_MS_MAX: u64 = (1 << 48) - 1;
+pub const EXPIRY_TIME_MS_MAX: u64 = (1 << 48) - 1;

@@ -22,7 +22,7 @@ use crate::watch::keyspace_events::KeyEventFeed;
 use crate::watch::{ChangeBuffer, ChangePosition};
 use crate::{GroupDeps, KeyStats};
 
-const NO_DEADLINE: u64 = u64::MAX;
+const NO_EXPIRY_TIME: u64 = u64::MAX;
 
 /// Updates the group's clock, and wakes the tasks that wait for a change of the map.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ pub(crate) struct AppliedState {
     next_index: AtomicU64,
     /// The group time of the last applied entry, in ms.
     time_ms: AtomicU64,
-    deadline: AtomicU64,
+    expiry_time: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
     /// The newest version that the snapshot is known to cover.
@@ -57,7 +57,7 @@ pub(crate) struct AppliedState {
     /// Wakes the task that publishes such changes.
     pub(crate) role_changed: Notify,
     /// Wakes the ticker when the earliest expiry time moves earlier.
-    pub(crate) deadline_closer: Notify,
+    pub(crate) expiry_time_closer: Notify,
     /// Wakes the task that waits for a change of the map's content.
     pub(crate) content_changed: Notify,
 }
@@ -80,13 +80,13 @@ impl AppliedState {
             own_first_entry: Mutex::new(None),
             next_index: AtomicU64::new(0),
             time_ms: AtomicU64::new(0),
-            deadline: AtomicU64::new(NO_DEADLINE),
+            expiry_time: AtomicU64::new(NO_EXPIRY_TIME),
             version: AtomicU64::new(0),
             snapshot_version: AtomicU64::new(0),
             has_locked_keys: AtomicBool::new(false),
             role_entry: Mutex::new(None),
             role_changed: Notify::new(),
-            deadline_closer: Notify::new(),
+            expiry_time_closer: Notify::new(),
             content_changed: Notify::new(),
         })
     }
@@ -105,8 +105,8 @@ impl AppliedState {
         self.time_ms.load(Ordering::Acquire)
     }
 
-    pub(crate) fn deadline(&self) -> Option<u64> {
-        Some(self.deadline.load(Ordering::Acquire)).filter(|&deadline| deadline != NO_DEADLINE)
+    pub(crate) fn expiry_time(&self) -> Option<u64> {
+        Some(self.expiry_time.load(Ordering::Acquire)).filter(|&expiry_time| expiry_time != NO_EXPIRY_TIME)
     }
 
     /// Returns the map's version. It grows by one with each change.
@@ -138,11 +138,11 @@ impl AppliedState {
         self.role_changed.notify_one();
     }
 
-    fn update_deadline(&self, map: &TtlMap) {
+    fn update_expiry_time(&self, map: &TtlMap) {
         self.time_ms.store(map.time_ms(), Ordering::Release);
-        let deadline = map.next_deadline().unwrap_or(NO_DEADLINE);
-        if deadline < self.deadline.swap(deadline, Ordering::AcqRel) {
-            self.deadline_closer.notify_one();
+        let expiry_time = map.next_expiry_time().unwrap_or(NO_EXPIRY_TIME);
+        if expiry_time < self.expiry_time.swap(expiry_time, Ordering::AcqRel) {
+            self.expiry_time_closer.notify_one();
         }
     }
 }
@@ -159,7 +159,7 @@ impl ApplyObserver for AppliedState {
         self.map_bytes.store(map.bytes(), Ordering::Relaxed);
         self.evictor.check_quotas(map);
         self.blocked_keys.on_applied();
-        self.update_deadline(map);
+        self.update_expiry_time(map);
         self.content_changed.notify_one();
         if self.role_entry.lock().is_none_or(|entry| entry.leader_id != log_id.leader_id) {
             self.record_role_change(log_id);

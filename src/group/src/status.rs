@@ -61,7 +61,7 @@ impl ReplicaStatus {
     /// Returns zero if no key's expiry time has passed by that clock.
     pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.leadership.now_ms();
-        let is_due = self.leadership.applied.deadline().is_some_and(|deadline| deadline <= now_ms);
+        let is_due = self.leadership.applied.expiry_time().is_some_and(|expiry_time| expiry_time <= now_ms);
         let behind = now_ms.saturating_sub(self.leadership.map.read().time_ms());
         Duration::from_millis(if is_due { behind } else { 0 })
     }

@@ -21,8 +21,8 @@ use crate::propose::{Batch, Batcher};
 pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: watch::Receiver<()>) {
     let applied = leadership.applied.clone();
     loop {
-        let Some(deadline) = applied.deadline() else {
-            applied.deadline_closer.notified().await;
+        let Some(expiry_time) = applied.expiry_time() else {
+            applied.expiry_time_closer.notified().await;
             continue;
         };
 
@@ -35,7 +35,7 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
             continue;
         }
 
-        let due_ms = next_tick_ms(applied.time_ms(), deadline);
+        let due_ms = next_tick_ms(applied.time_ms(), expiry_time);
         let due_in = Duration::from_millis(due_ms.saturating_sub(applied.clock.now_ms()));
         if due_in.is_zero() {
             let is_applied = batcher.propose(Batch::tick()).await.is_ok();
@@ -43,16 +43,16 @@ pub(crate) async fn tick(leadership: Leadership, batcher: Batcher, mut roles: wa
         } else {
             // Wait until the tick is due or a key gets an earlier expiry time. In both cases the loop
             // computes the time of the tick again, because a write may have changed it.
-            let _ = timeout(due_in, applied.deadline_closer.notified()).await;
+            let _ = timeout(due_in, applied.expiry_time_closer.notified()).await;
         }
     }
 }
 
 /// Returns the group time of the next tick, given that of the last entry and the earliest expiry time.
-fn next_tick_ms(entry_ms: u64, deadline_ms: u64) -> u64 {
-    if deadline_ms <= entry_ms {
+fn next_tick_ms(entry_ms: u64, expiry_time_ms: u64) -> u64 {
+    if expiry_time_ms <= entry_ms {
         return entry_ms;
     }
-    deadline_ms
+    expiry_time_ms
         .clamp(entry_ms + EXPIRY_INTERVAL.as_millis() as u64, entry_ms + TICK_INTERVAL.as_millis() as u64)
 }

@@ -222,7 +222,7 @@ async fn partial_merge_does_not_report_not_applied() {
             len: bytes as u64,
             content: Content::Octets,
             version: 1,
-            deadline: None,
+            expiry_time: None,
             created_ms: 1,
             modified_ms: 1,
         };

@@ -180,8 +180,8 @@ fn retry_until_ok(
         let result = execute_at(sim, &[number], &[name.to_owned()], input)?.pop();
         let result = result.map_or_else(|| OperationResult::lost(input, "nothing"), |(_, result)| result);
         if result.outcome == Outcome::Ok {
-            let times = result.deadline.zip(result.time_ms);
-            return Ok(times.map(|(deadline, now_ms)| deadline.saturating_sub(now_ms)));
+            let times = result.expiry_time.zip(result.time_ms);
+            return Ok(times.map(|(expiry_time, now_ms)| expiry_time.saturating_sub(now_ms)));
         }
         let error = result.error;
         if sim.cluster.now_ns >= until_ns {

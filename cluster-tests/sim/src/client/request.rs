@@ -126,7 +126,7 @@ pub(crate) fn classify_read(name: &str, result: Result<ReadOk, Error>) -> Operat
         time_ms: Some(found.time_ms),
         error: String::new(),
         age_ms: found.staleness_ms,
-        deadline: found.entry.and_then(|entry| entry.deadline),
+        expiry_time: found.entry.and_then(|entry| entry.expiry_time),
         is_from_near_cache: false,
     }
 }
@@ -151,12 +151,12 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
     };
 
     let is_cas = matches!(input, Input::Cas { .. });
-    let (output, deadline) = match ok.reply {
+    let (output, expiry_time) = match ok.reply {
         Reply::Written(written) => {
             let value = written.value.map(|value| String::from_utf8_lossy(&value).into_owned());
             let version = Some(written.version);
             let created = Some(written.created);
-            (Output::Written { version, created, value }, written.deadline)
+            (Output::Written { version, created, value }, written.expiry_time)
         }
         Reply::Deleted { deleted, version } => (Output::Deleted { deleted, version: Some(version) }, None),
         Reply::Rejected(Rejection::VersionMismatch { current }) if is_cas => {
@@ -185,7 +185,7 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
         outcome: Outcome::Ok,
         output,
         time_ms,
-        deadline,
+        expiry_time,
         ..OperationResult::failed(String::new())
     }
 }

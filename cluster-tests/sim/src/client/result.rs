@@ -12,7 +12,7 @@ pub(crate) struct OperationResult {
     /// The staleness bound that a local read reported, in ms on the serving node's clock.
     pub(crate) age_ms: Option<u64>,
     /// The key's expiry time in the result, in ms of group time.
-    pub(crate) deadline: Option<u64>,
+    pub(crate) expiry_time: Option<u64>,
     /// Whether the application's near cache returned the result.
     pub(crate) is_from_near_cache: bool,
 }
@@ -33,7 +33,7 @@ impl OperationResult {
             time_ms: None,
             error,
             age_ms: None,
-            deadline: None,
+            expiry_time: None,
             is_from_near_cache: false,
         }
     }

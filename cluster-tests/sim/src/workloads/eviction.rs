@@ -234,7 +234,7 @@ impl LastWrites {
             if let Ok(WriteOk { reply: Reply::Written(written), .. }) = result
                 && written.version > last.version
             {
-                (last.version, last.expires) = (written.version, written.deadline.is_some());
+                (last.version, last.expires) = (written.version, written.expiry_time.is_some());
             }
         }
     }

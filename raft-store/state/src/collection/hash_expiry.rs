@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
 
 /// Redis's replies for one field.
 const NO_FIELD: i64 = -2;
-const NO_DEADLINE: i64 = -1;
+const NO_EXPIRY_TIME: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
@@ -75,7 +75,7 @@ impl FieldExpiry {
             Self::Keep => false,
             Self::Persist => hash.persist(field),
             Self::Delete => hash.remove(field),
-            Self::AfterMs(ttl_ms) => hash.set_deadline(field, now_ms.saturating_add(ttl_ms)),
+            Self::AfterMs(ttl_ms) => hash.set_expiry_time(field, now_ms.saturating_add(ttl_ms)),
         };
     }
 }
@@ -128,7 +128,7 @@ fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
 
     let mut replies = Vec::with_capacity(fields.len());
     for field in fields {
-        let current = hash.deadline(field);
+        let current = hash.expiry_time(field);
         let is_allowed = match &condition[..] {
             b"nx" => current.is_none(),
             b"xx" => current.is_some(),
@@ -209,25 +209,26 @@ fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
         (FieldExpiry::AfterMs(ttl_ms), _) => ttl_ms.cast_signed(),
         _ => 0,
     };
-    if let Some(earliest) = hash.next_deadline() {
-        hash.shift_deadlines(ttl_ms.saturating_add(now_ms.wrapping_sub(earliest).cast_signed()));
+    if let Some(earliest) = hash.next_expiry_time() {
+        hash.shift_expiry_times(ttl_ms.saturating_add(now_ms.wrapping_sub(earliest).cast_signed()));
     }
     Ok(CollectionReply::Null)
 }
 
 fn hpersist(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     Ok(CollectionReply::list(fields.iter().map(|field| {
-        CollectionReply::Int(if hash.persist(field) { CHANGED } else { why_no_deadline(hash, field) })
+        CollectionReply::Int(if hash.persist(field) { CHANGED } else { why_no_expiry_time(hash, field) })
     })))
 }
 
 /// The read behind `HTTL` and its variants.
 fn hdeadlines(hash: &Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
-    let deadline =
-        |field: &Bytes| hash.deadline(field).map_or_else(|| why_no_deadline(hash, field), u64::cast_signed);
-    Ok(CollectionReply::Deadlines(fields.iter().map(deadline).collect()))
+    let expiry_time = |field: &Bytes| {
+        hash.expiry_time(field).map_or_else(|| why_no_expiry_time(hash, field), u64::cast_signed)
+    };
+    Ok(CollectionReply::ExpiryTimes(fields.iter().map(expiry_time).collect()))
 }
 
-fn why_no_deadline(hash: &Hash, field: &[u8]) -> i64 {
-    if hash.contains(field) { NO_DEADLINE } else { NO_FIELD }
+fn why_no_expiry_time(hash: &Hash, field: &[u8]) -> i64 {
+    if hash.contains(field) { NO_EXPIRY_TIME } else { NO_FIELD }
 }

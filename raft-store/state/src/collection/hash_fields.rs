@@ -6,7 +6,7 @@
 use std::ops::Deref;
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64};
-use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 
 use super::{Collection, Dict, PagedList, SortedSet};
 
@@ -16,20 +16,20 @@ use super::{Collection, Dict, PagedList, SortedSet};
 pub struct Hash {
     pub(super) fields: Dict,
     /// `None` if no field has an expiry time.
-    pub(super) deadlines: Option<Box<Deadlines>>,
+    pub(super) expiry_times: Option<Box<ExpiryTimes>>,
 }
 
 /// The fields that have an expiry time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Deadlines {
+pub(super) struct ExpiryTimes {
     /// A field's expiry time is its score plus this, so a conversion to another clock takes constant time.
     origin_ms: i64,
     pub(super) scored: SortedSet,
 }
 
-impl Deadlines {
-    fn deadline_of(&self, score: f64) -> u64 {
-        (score as i64).saturating_add(self.origin_ms).clamp(0, DEADLINE_MS_MAX as i64) as u64
+impl ExpiryTimes {
+    fn expiry_time_of(&self, score: f64) -> u64 {
+        (score as i64).saturating_add(self.origin_ms).clamp(0, EXPIRY_TIME_MS_MAX as i64) as u64
     }
 
     pub(super) fn encode_header(&self, out: &mut Vec<u8>) {
@@ -48,7 +48,7 @@ impl Deref for Hash {
 
 impl From<Dict> for Hash {
     fn from(fields: Dict) -> Self {
-        Self { fields, deadlines: None }
+        Self { fields, expiry_times: None }
     }
 }
 
@@ -81,78 +81,81 @@ impl Hash {
     }
 
     /// Returns the expiry time of a field in ms, if it has one.
-    pub fn deadline(&self, field: &[u8]) -> Option<u64> {
-        let deadlines = self.deadlines.as_ref()?;
-        deadlines.scored.score(field).map(|score| deadlines.deadline_of(score))
+    pub fn expiry_time(&self, field: &[u8]) -> Option<u64> {
+        let expiry_times = self.expiry_times.as_ref()?;
+        expiry_times.scored.score(field).map(|score| expiry_times.expiry_time_of(score))
     }
 
     /// Returns the earliest expiry time of any field.
-    pub fn next_deadline(&self) -> Option<u64> {
-        let deadlines = self.deadlines.as_ref()?;
-        deadlines.scored.iter().next().map(|(score, _)| deadlines.deadline_of(score))
+    pub fn next_expiry_time(&self) -> Option<u64> {
+        let expiry_times = self.expiry_times.as_ref()?;
+        expiry_times.scored.iter().next().map(|(score, _)| expiry_times.expiry_time_of(score))
     }
 
     /// Sets the expiry time of a field. Returns `false`, and does nothing, if the field does not exist.
-    pub fn set_deadline(&mut self, field: &[u8], deadline_ms: u64) -> bool {
+    pub fn set_expiry_time(&mut self, field: &[u8], expiry_time_ms: u64) -> bool {
         if !self.fields.contains(field) {
             return false;
         }
-        let deadlines = self.deadlines.get_or_insert_default();
-        let score = (deadline_ms.min(DEADLINE_MS_MAX) as i64).saturating_sub(deadlines.origin_ms);
-        deadlines.scored.insert(field, score as f64);
+        let expiry_times = self.expiry_times.get_or_insert_default();
+        let score = (expiry_time_ms.min(EXPIRY_TIME_MS_MAX) as i64).saturating_sub(expiry_times.origin_ms);
+        expiry_times.scored.insert(field, score as f64);
         true
     }
 
     /// Removes the expiry time of a field. Returns whether it had one.
     pub fn persist(&mut self, field: &[u8]) -> bool {
-        let Some(deadlines) = &mut self.deadlines else { return false };
-        let had_deadline = deadlines.scored.score(field).is_some() && deadlines.scored.remove(field);
-        self.deadlines.take_if(|deadlines| deadlines.scored.is_empty());
-        had_deadline
+        let Some(expiry_times) = &mut self.expiry_times else { return false };
+        let had_expiry_time = expiry_times.scored.score(field).is_some() && expiry_times.scored.remove(field);
+        self.expiry_times.take_if(|expiry_times| expiry_times.scored.is_empty());
+        had_expiry_time
     }
 
     /// Moves all expiry times by `by_ms`, in constant time.
-    pub(super) fn shift_deadlines(&mut self, by_ms: i64) {
-        if let Some(deadlines) = &mut self.deadlines {
-            deadlines.origin_ms = deadlines.origin_ms.saturating_add(by_ms);
+    pub(super) fn shift_expiry_times(&mut self, by_ms: i64) {
+        if let Some(expiry_times) = &mut self.expiry_times {
+            expiry_times.origin_ms = expiry_times.origin_ms.saturating_add(by_ms);
         }
     }
 
     /// Returns the number of fields whose expiry time is at or before `now_ms`.
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
-        let Some(deadlines) = &self.deadlines else { return 0 };
-        deadlines.scored.count_before(|(score, _)| deadlines.deadline_of(score) <= now_ms)
+        let Some(expiry_times) = &self.expiry_times else { return 0 };
+        expiry_times.scored.count_before(|(score, _)| expiry_times.expiry_time_of(score) <= now_ms)
     }
 
     /// Removes up to `max` fields whose expiry time is at or before `now_ms`, the earliest first. Returns
     /// their number.
     pub fn remove_expired(&mut self, now_ms: u64, max: usize) -> usize {
         let count = self.count_expired(now_ms).min(max);
-        let Some(deadlines) = self.deadlines.as_mut().filter(|_| count > 0) else { return 0 };
-        let expired: Vec<&[u8]> = deadlines.scored.iter().take(count).map(|(_, field)| field).collect();
+        let Some(expiry_times) = self.expiry_times.as_mut().filter(|_| count > 0) else { return 0 };
+        let expired: Vec<&[u8]> = expiry_times.scored.iter().take(count).map(|(_, field)| field).collect();
         self.fields.remove_all(&expired);
-        deadlines.scored.remove_ranks(0..count);
-        self.deadlines.take_if(|deadlines| deadlines.scored.is_empty());
+        expiry_times.scored.remove_ranks(0..count);
+        self.expiry_times.take_if(|expiry_times| expiry_times.scored.is_empty());
         count
     }
 
     /// Decodes a hash with expiry times, after its type tag.
-    pub(super) fn decode_with_deadlines(input: &mut Decoder, is_hashed: bool) -> Result<Self, DecodeError> {
+    pub(super) fn decode_with_expiry_times(
+        input: &mut Decoder,
+        is_hashed: bool,
+    ) -> Result<Self, DecodeError> {
         let origin_ms = input.u64()?.cast_signed();
         let has_scores = input.bool()?;
         let fields = Dict { items: PagedList::decode(input)?, is_hashed };
         let order = PagedList::decode(input)?;
         let scores =
             if has_scores { Some(Dict { items: PagedList::decode(input)?, is_hashed: true }) } else { None };
-        let deadlines = Deadlines { origin_ms, scored: SortedSet { order, scores } };
-        Ok(Self { fields, deadlines: Some(Box::new(deadlines)) })
+        let expiry_times = ExpiryTimes { origin_ms, scored: SortedSet { order, scores } };
+        Ok(Self { fields, expiry_times: Some(Box::new(expiry_times)) })
     }
 
     /// Returns whether the items of one of [`Collection::parts`] after the first are valid from index `start`
     /// on.
-    pub(super) fn are_deadlines_valid_from(&self, list: usize, start: usize) -> bool {
-        let Some(deadlines) = &self.deadlines else { return false };
-        let scored = &deadlines.scored;
+    pub(super) fn are_expiry_times_valid_from(&self, list: usize, start: usize) -> bool {
+        let Some(expiry_times) = &self.expiry_times else { return false };
+        let scored = &expiry_times.scored;
         match &scored.scores {
             Some(scores) if list == 1 => scores.is_valid_from(start),
             _ => {
@@ -165,14 +168,14 @@ impl Hash {
 
 impl Collection {
     /// Returns the earliest field expiry time, if this is a hash that has any.
-    pub fn field_deadline(&self) -> Option<u64> {
-        if let Self::Hash(hash) = self { hash.next_deadline() } else { None }
+    pub fn field_expiry_time(&self) -> Option<u64> {
+        if let Self::Hash(hash) = self { hash.next_expiry_time() } else { None }
     }
 
     /// Converts the field expiry times of a hash to a clock that is ahead by `by_ms`, in constant time.
-    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
+    pub fn shift_field_expiry_times(&mut self, by_ms: i64) {
         if let Self::Hash(hash) = self {
-            hash.shift_deadlines(by_ms);
+            hash.shift_expiry_times(by_ms);
         }
     }
 }

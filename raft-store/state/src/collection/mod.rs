@@ -93,7 +93,7 @@ const STREAM: u8 = 4;
 /// Set in the type tag if a dictionary is ordered by hash, or if a sorted set has a score dictionary.
 const IS_HASHED: u8 = 0x80;
 /// The type tag of a hash in which some fields have an expiry time.
-const HASH_WITH_DEADLINES: u8 = 5;
+const HASH_WITH_EXPIRY_TIMES: u8 = 5;
 
 impl CollectionKind {
     /// Returns the type name, as reported by Redis's `TYPE`.
@@ -154,7 +154,7 @@ impl Collection {
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Hash(dict) if dict.is_hashed() => "hashtable",
-            Self::Hash(hash) if hash.deadlines.is_some() => "listpackex",
+            Self::Hash(hash) if hash.expiry_times.is_some() => "listpackex",
             Self::SortedSet(set) if set.scores.is_some() => "skiplist",
             Self::Hash(_) | Self::SortedSet(_) => "listpack",
             Self::List(_) => "quicklist",
@@ -238,7 +238,7 @@ impl Collection {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (tag, is_hashed) = match self {
-            Self::Hash(hash) if hash.deadlines.is_some() => (HASH_WITH_DEADLINES, hash.is_hashed()),
+            Self::Hash(hash) if hash.expiry_times.is_some() => (HASH_WITH_EXPIRY_TIMES, hash.is_hashed()),
             Self::Hash(hash) => (HASH, hash.is_hashed()),
             Self::List(_) => (LIST, false),
             Self::Set(dict) => (SET, dict.is_hashed()),
@@ -258,7 +258,7 @@ impl Collection {
         let dict = |items| Dict { items, is_hashed };
         let collection = match tag & !IS_HASHED {
             HASH => Self::Hash(dict(PagedList::decode(input)?).into()),
-            HASH_WITH_DEADLINES => Self::Hash(Hash::decode_with_deadlines(input, is_hashed)?),
+            HASH_WITH_EXPIRY_TIMES => Self::Hash(Hash::decode_with_expiry_times(input, is_hashed)?),
             LIST if !is_hashed => Self::List(PagedList::decode(input)?),
             SET => Self::Set(dict(PagedList::decode(input)?)),
             SORTED_SET => {
@@ -288,7 +288,7 @@ impl Collection {
     fn lists(&self) -> impl Iterator<Item = &PagedList> {
         let (lists, stream_lists) = match self {
             Self::Hash(hash) => {
-                let scored = hash.deadlines.as_ref().map(|deadlines| &deadlines.scored);
+                let scored = hash.expiry_times.as_ref().map(|expiry_times| &expiry_times.scored);
                 let scores = scored.and_then(|set| set.scores.as_ref()).map(|scores| &scores.items);
                 ([Some(&hash.fields.items), scored.map(|set| &set.order), scores], None)
             }
@@ -308,7 +308,9 @@ impl Collection {
         let mut header = Vec::new();
         match self {
             Self::Stream(stream) => stream.encode_header(&mut header),
-            Self::Hash(Hash { deadlines: Some(deadlines), .. }) => deadlines.encode_header(&mut header),
+            Self::Hash(Hash { expiry_times: Some(expiry_times), .. }) => {
+                expiry_times.encode_header(&mut header)
+            }
             _ => {}
         }
         header

@@ -8,10 +8,10 @@ impl Collection {
     /// Returns the lists in the order of their transfer.
     pub(crate) fn parts(&self) -> Vec<&PagedList> {
         match self {
-            Self::Hash(Hash { fields, deadlines }) => {
+            Self::Hash(Hash { fields, expiry_times }) => {
                 let mut parts = vec![&fields.items];
-                if let Some(deadlines) = deadlines {
-                    parts.extend(deadlines.scored.parts());
+                if let Some(expiry_times) = expiry_times {
+                    parts.extend(expiry_times.scored.parts());
                 }
                 parts
             }
@@ -25,10 +25,10 @@ impl Collection {
     /// Like [`Self::parts`]. The caller is responsible for the invariants.
     pub(crate) fn parts_mut(&mut self) -> Vec<&mut PagedList> {
         match self {
-            Self::Hash(Hash { fields, deadlines }) => {
+            Self::Hash(Hash { fields, expiry_times }) => {
                 let mut parts = vec![&mut fields.items];
-                if let Some(deadlines) = deadlines {
-                    parts.extend(deadlines.scored.parts_mut());
+                if let Some(expiry_times) = expiry_times {
+                    parts.extend(expiry_times.scored.parts_mut());
                 }
                 parts
             }
@@ -61,7 +61,7 @@ impl Collection {
     /// all belong to the last list.
     pub(crate) fn discard_checked(&mut self) -> (usize, usize) {
         let list = match self {
-            Self::Hash(Hash { fields: Dict { items, is_hashed: true }, deadlines: None })
+            Self::Hash(Hash { fields: Dict { items, is_hashed: true }, expiry_times: None })
             | Self::Set(Dict { items, is_hashed: true })
             | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
             | Self::List(items) => items,

@@ -7,8 +7,8 @@ use quorate_primitives::limits::COLLECTION_REPLY_DEPTH_MAX;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The first byte of an encoded [`CollectionReply::Deadlines`].
-const DEADLINES: u8 = 20;
+/// The first byte of an encoded [`CollectionReply::ExpiryTimes`].
+const EXPIRY_TIMES: u8 = 20;
 
 /// A reply, or an element of an aggregate reply.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,7 +35,7 @@ pub enum CollectionReply {
     Pairs(Vec<(Self, Self)>),
     /// The expiry times of hash fields in ms of group time, or Redis's negative code for a field that has
     /// none.
-    Deadlines(Vec<i64>),
+    ExpiryTimes(Vec<i64>),
     /// An error: the command was rejected.
     Rejected(Rejection),
 }
@@ -88,13 +88,13 @@ impl CollectionReply {
 
     /// Converts the expiry times in an encoded reply to a clock that is ahead by `by_ms`.
     pub(crate) fn shift_encoded(encoded: &mut Bytes, by_ms: i64) {
-        if encoded.first() == Some(&DEADLINES)
-            && let Ok(Self::Deadlines(mut deadlines)) = Self::decode(encoded.clone())
+        if encoded.first() == Some(&EXPIRY_TIMES)
+            && let Ok(Self::ExpiryTimes(mut expiry_times)) = Self::decode(encoded.clone())
         {
-            for deadline in deadlines.iter_mut().filter(|deadline| **deadline >= 0) {
-                *deadline = deadline.saturating_add(by_ms).max(0);
+            for expiry_time in expiry_times.iter_mut().filter(|expiry_time| **expiry_time >= 0) {
+                *expiry_time = expiry_time.saturating_add(by_ms).max(0);
             }
-            *encoded = Self::Deadlines(deadlines).encode();
+            *encoded = Self::ExpiryTimes(expiry_times).encode();
         }
     }
 
@@ -119,9 +119,9 @@ impl CollectionReply {
             Self::Set(elements) => put_all(out, 7, elements),
             Self::Map(pairs) => put_pairs(out, 8, pairs),
             Self::Pairs(pairs) => put_pairs(out, 9, pairs),
-            Self::Deadlines(deadlines) => {
-                out.push(DEADLINES);
-                put_value(out, deadlines);
+            Self::ExpiryTimes(expiry_times) => {
+                out.push(EXPIRY_TIMES);
+                put_value(out, expiry_times);
             }
             Self::Rejected(rejection) => {
                 out.push(10);
@@ -147,7 +147,7 @@ impl CollectionReply {
             7 => Self::Set(all(input, element)?),
             8 => Self::Map(all(input, pair)?),
             9 => Self::Pairs(all(input, pair)?),
-            DEADLINES => Self::Deadlines(input.value()?),
+            EXPIRY_TIMES => Self::ExpiryTimes(input.value()?),
             10 => Self::Rejected(input.value()?),
             value => {
                 return Err(DecodeError::Unknown { what: "collection reply tag", value: value.into() });
@@ -192,7 +192,7 @@ mod tests {
             || vec![CollectionReply::Null, CollectionReply::NullArray, CollectionReply::Bytes("x".into())];
         for reply in [
             CollectionReply::Done,
-            CollectionReply::Deadlines(vec![-2, 1 << 40]),
+            CollectionReply::ExpiryTimes(vec![-2, 1 << 40]),
             CollectionReply::List(elements()),
             CollectionReply::Set(elements()),
             CollectionReply::Map(vec![(one.clone(), two.clone())]),

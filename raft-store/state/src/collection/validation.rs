@@ -24,7 +24,7 @@ impl Collection {
     pub(crate) fn check_items(&self, list: usize, start: usize) -> Result<(), DecodeError> {
         match self {
             Self::Hash(hash) if list > 0 => require(
-                hash.are_deadlines_valid_from(list, start),
+                hash.are_expiry_times_valid_from(list, start),
                 "hash: a deadline is malformed, duplicate, out of order or without a field",
             ),
             Self::Hash(fields) => {
@@ -62,8 +62,8 @@ impl Collection {
         let len = self.len() + discarded;
         match self {
             Self::Hash(hash) => {
-                let Some(deadlines) = &hash.deadlines else { return Ok(()) };
-                let set = &deadlines.scored;
+                let Some(expiry_times) = &hash.expiry_times else { return Ok(()) };
+                let set = &expiry_times.scored;
                 require(
                     !set.is_empty() && set.scores.as_ref().is_none_or(|scores| scores.len() == set.len()),
                     "hash: a deadline is missing",

@@ -234,11 +234,11 @@ fn slot_migration_step() -> impl Strategy<Value = Command> {
 
 fn copied_key() -> impl Strategy<Value = CopiedKey> {
     let entry = (stored(), option::of(0..2_200u64), 0..60u64);
-    let entry = entry.prop_map(|((value, content), deadline, version)| {
+    let entry = entry.prop_map(|((value, content), expiry_time, version)| {
         let len = value.len() as u64;
         let created_ms = version * 20;
         let modified_ms = version * 40;
-        Entry { value, len, content, version, deadline, created_ms, modified_ms }
+        Entry { value, len, content, version, expiry_time, created_ms, modified_ms }
     });
     (key(), option::of(entry), any::<bool>()).prop_map(|(key, entry, is_lock)| CopiedKey {
         key,
@@ -515,7 +515,7 @@ fn rejection() -> impl Strategy<Value = Rejection> {
 
 fn written() -> impl Strategy<Value = Written> {
     (any::<u64>(), any::<bool>(), any::<Option<u64>>(), option::of(value()), any::<u64>()).prop_map(
-        |(version, created, deadline, value, len)| Written { version, created, deadline, value, len },
+        |(version, created, expiry_time, value, len)| Written { version, created, expiry_time, value, len },
     )
 }
 
@@ -549,12 +549,12 @@ fn single_reply() -> impl Strategy<Value = Reply> {
 
 fn entry() -> impl Strategy<Value = Entry> {
     (stored(), any::<[u64; 3]>(), any::<Option<u64>>()).prop_map(
-        |((value, content), [version, created_ms, modified_ms], deadline)| Entry {
+        |((value, content), [version, created_ms, modified_ms], expiry_time)| Entry {
             len: value.len() as u64,
             value,
             content,
             version,
-            deadline,
+            expiry_time,
             created_ms,
             modified_ms,
         },

@@ -183,15 +183,15 @@ fn uncompressed_content(first: u8, input: &mut Decoder) -> Result<Content, Decod
 }
 
 impl Content {
-    /// See [`Collection::field_deadline`].
-    pub fn field_deadline(&self) -> Option<u64> {
-        if let Self::Collection(collection) = self { collection.field_deadline() } else { None }
+    /// See [`Collection::field_expiry_time`].
+    pub fn field_expiry_time(&self) -> Option<u64> {
+        if let Self::Collection(collection) = self { collection.field_expiry_time() } else { None }
     }
 
-    /// See [`Collection::shift_field_deadlines`].
-    pub fn shift_field_deadlines(&mut self, by_ms: i64) {
+    /// See [`Collection::shift_field_expiry_times`].
+    pub fn shift_field_expiry_times(&mut self, by_ms: i64) {
         if let Self::Collection(collection) = self {
-            collection.shift_field_deadlines(by_ms);
+            collection.shift_field_expiry_times(by_ms);
         }
     }
 }

@@ -34,15 +34,15 @@ impl ReplicatedCommand for Expire {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
         let current = map.admit(at, Condition::None)?.ok_or(Rejection::Missing)?.to_entry();
-        let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
-        if !self.only.allows(current.deadline, deadline) {
+        let expiry_time = Expiry::AfterMs(self.ttl_ms).expiry_time(map.time_ms(), current.expiry_time);
+        if !self.only.allows(current.expiry_time, expiry_time) {
             return Err(Rejection::ConditionNotMet);
         }
         if self.ttl_ms == 0 {
             map.keyspace.delete(at);
             return Ok(Reply::Deleted { deleted: true, version: map.version() });
         }
-        map.set_deadline(at, current, deadline).map(Reply::Written)
+        map.set_expiry_time(at, current, expiry_time).map(Reply::Written)
     }
 }
 
@@ -92,7 +92,7 @@ pub enum ExpireCondition {
 
 impl ExpireCondition {
     fn allows(self, current: Option<u64>, new: Option<u64>) -> bool {
-        let never = |deadline: Option<u64>| deadline.unwrap_or(u64::MAX);
+        let never = |expiry_time: Option<u64>| expiry_time.unwrap_or(u64::MAX);
         match self {
             Self::Always => true,
             Self::WithoutDeadline => current.is_none(),
@@ -124,7 +124,7 @@ impl ReplicatedCommand for Persist {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
         let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
-        map.set_deadline(at, current, None).map(Reply::Written)
+        map.set_expiry_time(at, current, None).map(Reply::Written)
     }
 }
 
@@ -150,7 +150,7 @@ impl ReplicatedCommand for Touch {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
         let current = map.admit(at, self.condition)?.ok_or(Rejection::Missing)?.to_entry();
-        let deadline = Expiry::AfterMs(self.ttl_ms).deadline(map.time_ms(), current.deadline);
-        map.set_deadline(at, current, deadline).map(Reply::Written)
+        let expiry_time = Expiry::AfterMs(self.ttl_ms).expiry_time(map.time_ms(), current.expiry_time);
+        map.set_expiry_time(at, current, expiry_time).map(Reply::Written)
     }
 }

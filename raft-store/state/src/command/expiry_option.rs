@@ -1,6 +1,6 @@
 //! The expiry option of a write. Expiry times derive from group time, never from a local clock.
 
-use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use serde::{Deserialize, Serialize};
 
 /// The expiry time of a written key. It is capped by the namespace's maximum TTL ([`crate::map::TtlPolicy`]).
@@ -42,10 +42,12 @@ impl Expiry {
     /// Returns the expiry time of a key written at group time `now_ms` whose previous expiry time was
     /// `current`, ignoring the namespace's TTL policy. A Unix time must have been converted with
     /// [`Self::relative_to`].
-    pub(crate) fn deadline(self, now_ms: u64, current: Option<u64>) -> Option<u64> {
+    pub(crate) fn expiry_time(self, now_ms: u64, current: Option<u64>) -> Option<u64> {
         match self {
             Self::Default | Self::Never => None,
-            Self::AfterMs(ms) | Self::JitteredMs(ms) => Some(now_ms.saturating_add(ms).min(DEADLINE_MS_MAX)),
+            Self::AfterMs(ms) | Self::JitteredMs(ms) => {
+                Some(now_ms.saturating_add(ms).min(EXPIRY_TIME_MS_MAX))
+            }
             Self::Keep => current,
             Self::AtMs(_) => unreachable!("a Unix time is converted to a TTL first"),
         }
@@ -57,11 +59,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadline_is_group_time_plus_ttl() {
-        assert_eq!(Expiry::Never.deadline(10, Some(7)), None);
-        assert_eq!(Expiry::AfterMs(5).deadline(10, None), Some(15));
-        assert_eq!(Expiry::AfterMs(u64::MAX).deadline(10, None), Some(DEADLINE_MS_MAX));
-        assert_eq!(Expiry::Keep.deadline(10, Some(70)), Some(70));
-        assert_eq!(Expiry::Keep.deadline(10, None), None);
+    fn expiry_time_is_group_time_plus_ttl() {
+        assert_eq!(Expiry::Never.expiry_time(10, Some(7)), None);
+        assert_eq!(Expiry::AfterMs(5).expiry_time(10, None), Some(15));
+        assert_eq!(Expiry::AfterMs(u64::MAX).expiry_time(10, None), Some(EXPIRY_TIME_MS_MAX));
+        assert_eq!(Expiry::Keep.expiry_time(10, Some(70)), Some(70));
+        assert_eq!(Expiry::Keep.expiry_time(10, None), None);
     }
 }

@@ -59,8 +59,8 @@ impl ReplicatedCommand for Incr {
             Some(ttl_ms) if stamp.is_none() => Expiry::AfterMs(ttl_ms),
             _ => Expiry::Keep,
         };
-        let deadline = map.keyspace.deadline(at, expiry, stamp);
-        let change = Change::new(&content, RecordValue::Borrowed(&text), stamp, deadline, map.time_ms());
+        let expiry_time = map.keyspace.expiry_time(at, expiry, stamp);
+        let change = Change::new(&content, RecordValue::Borrowed(&text), stamp, expiry_time, map.time_ms());
         let written = map.write(at, change)?;
         Ok(Reply::Written(Written { value: Some(text), ..written }))
     }

@@ -45,14 +45,15 @@ impl ReplicatedCommand for Rename {
         if self.from == self.to {
             let version = entry.version;
             let len = entry.len;
-            let unchanged = Written { version, created: false, deadline: entry.deadline, value: None, len };
+            let unchanged =
+                Written { version, created: false, expiry_time: entry.expiry_time, value: None, len };
             return Ok(Reply::Written(unchanged));
         }
 
         let change = Change {
             content: &entry.content,
             value: RecordValue::Owned(entry.value),
-            deadline: entry.deadline,
+            expiry_time: entry.expiry_time,
             created: !replaced,
             created_ms: entry.created_ms,
             modified_ms: map.time_ms(),
@@ -109,7 +110,7 @@ impl ReplicatedCommand for Copy {
         // A copy of a collection shares its pages, so it is cheap however large it is.
         map.budget.charge(entry.uncompressed_bytes().min(VALUE_BYTES_CEILING))?;
         let value = RecordValue::Owned(entry.value);
-        let change = Change::new(&entry.content, value, replaced, entry.deadline, map.time_ms());
+        let change = Change::new(&entry.content, value, replaced, entry.expiry_time, map.time_ms());
         map.write(to, change).map(Reply::Written)
     }
 }

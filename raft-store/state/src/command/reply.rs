@@ -71,7 +71,7 @@ pub struct Written {
     /// Whether the key was absent before.
     pub created: bool,
     /// The group time when the key expires (ms), or `None` if it never expires.
-    pub deadline: Option<u64>,
+    pub expiry_time: Option<u64>,
     /// The new value, for commands that compute one (`Incr`, `IncrFloat`). `Append` returns only the new
     /// length, in `len`.
     pub value: Option<Bytes>,
@@ -98,15 +98,15 @@ impl Reply {
 
         match self {
             Self::Written(mut written) => {
-                written.deadline = written.deadline.map(shift);
+                written.expiry_time = written.expiry_time.map(shift);
                 Self::Written(written)
             }
             Self::Found(Some(mut entry)) => {
-                entry.deadline = entry.deadline.map(shift);
+                entry.expiry_time = entry.expiry_time.map(shift);
                 entry.created_ms = shift(entry.created_ms);
                 entry.modified_ms = shift(entry.modified_ms);
                 if let super::Content::Collection(collection) = &mut entry.content {
-                    collection.shift_field_deadlines(by_ms);
+                    collection.shift_field_expiry_times(by_ms);
                     crate::collection::CollectionReply::shift_encoded(&mut entry.value, by_ms);
                 }
                 Self::Found(Some(entry))
@@ -300,7 +300,7 @@ fn single(tag: u8, input: &mut Decoder) -> Result<Reply, DecodeError> {
 fn put_written(out: &mut Vec<u8>, written: &Written) {
     put_u64(out, written.version);
     out.push(u8::from(written.created));
-    put_option(out, written.deadline, put_u64);
+    put_option(out, written.expiry_time, put_u64);
     put_option(out, written.value.as_deref(), put_bytes);
     put_varint(out, written.len);
 }
@@ -309,7 +309,7 @@ fn written(input: &mut Decoder) -> Result<Written, DecodeError> {
     Ok(Written {
         version: input.u64()?,
         created: input.bool()?,
-        deadline: input.option(Decoder::u64)?,
+        expiry_time: input.option(Decoder::u64)?,
         value: input.option(Decoder::bytes)?,
         len: input.varint()?,
     })

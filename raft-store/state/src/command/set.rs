@@ -30,9 +30,9 @@ pub struct Set {
 impl Set {
     /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the stamp of
     /// the visible entry, if there is one.
-    pub(crate) fn change(&self, current: Option<Stamp>, deadline: Option<u64>, now_ms: u64) -> Change<'_> {
+    pub(crate) fn change(&self, current: Option<Stamp>, expiry_time: Option<u64>, now_ms: u64) -> Change<'_> {
         let change =
-            Change::new(&self.content, RecordValue::Borrowed(&self.value), current, deadline, now_ms);
+            Change::new(&self.content, RecordValue::Borrowed(&self.value), current, expiry_time, now_ms);
         Change { is_lock: self.condition == Condition::Absent, ..change }
     }
 
@@ -48,8 +48,8 @@ impl Set {
     ) -> Result<Reply, Rejection> {
         let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
         let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
-        let deadline = map.keyspace.deadline(at, expiry, current);
-        let mut change = self.change(current, deadline, map.time_ms());
+        let expiry_time = map.keyspace.expiry_time(at, expiry, current);
+        let mut change = self.change(current, expiry_time, map.time_ms());
         change.is_lock |= keeps_lock;
 
         // Usually the command itself contains the value.
@@ -58,9 +58,9 @@ impl Set {
             if self.expiry.has_passed(map.wall_ms()) {
                 return self.delete(map);
             }
-            if self.content.field_deadline().is_some() {
+            if self.content.field_expiry_time().is_some() {
                 let mut content = self.content.clone();
-                content.shift_field_deadlines(map.time_ms().cast_signed());
+                content.shift_field_expiry_times(map.time_ms().cast_signed());
                 return map.write(at, Change { content: &content, ..change }).map(Reply::Written);
             }
             return map.write(at, change).map(Reply::Written);
@@ -69,7 +69,7 @@ impl Set {
         // Otherwise earlier commands have staged the value in chunks, and this command refers to it by its
         // id.
         let Value { mut content, bytes } = map.staged.get(id)?.clone();
-        content.shift_field_deadlines(map.time_ms().cast_signed());
+        content.shift_field_expiry_times(map.time_ms().cast_signed());
         map.invalidations.check_tags(at, &content, self.condition)?;
         let reply = if self.expiry.has_passed(map.wall_ms()) {
             self.delete(map)?

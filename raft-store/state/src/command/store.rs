@@ -151,8 +151,8 @@ impl ReplicatedCommand for Store {
         let reply = CollectionReply::count(result.len());
         if !result.is_empty() {
             let content = Content::Collection(result);
-            let deadline = map.keyspace.deadline(at, Expiry::Default, None);
-            let change = Change::new(&content, RecordValue::NONE, replaced, deadline, map.time_ms());
+            let expiry_time = map.keyspace.expiry_time(at, Expiry::Default, None);
+            let change = Change::new(&content, RecordValue::NONE, replaced, expiry_time, map.time_ms());
             map.write(at, change)?;
         } else if replaced.is_some() {
             map.keyspace.delete(at);

@@ -58,12 +58,14 @@ fn remove_expired_item(
     let hash = item.hash();
     let key = keyspace.slots().table(slot).and_then(|table| {
         let is_unlocked = |key: &KeyRef<'_>| txns.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
-        table.key_expiring_at(hash, item.deadline_ms()).filter(is_unlocked).or_else(|| {
+        table.key_expiring_at(hash, item.expiry_time_ms()).filter(is_unlocked).or_else(|| {
             // A locked key has the same hash and expiry time, so look for the unlocked one.
             let same = table.iter_from(hash).map(|found| found.record);
             let mut same = same.take_while(|record| hash_of(record.key) == hash);
-            let has_same_deadline = |record: &Record<'_>| record.stamp.deadline == Some(item.deadline_ms());
-            same.find(|record| has_same_deadline(record) && is_unlocked(&record.key)).map(|record| record.key)
+            let has_same_expiry_time =
+                |record: &Record<'_>| record.stamp.expiry_time == Some(item.expiry_time_ms());
+            same.find(|record| has_same_expiry_time(record) && is_unlocked(&record.key))
+                .map(|record| record.key)
         })
     });
     let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");

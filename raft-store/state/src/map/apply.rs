@@ -26,7 +26,7 @@ use crate::command::{
 pub(crate) struct Change<'a> {
     pub(crate) content: &'a Content,
     pub(crate) value: RecordValue<'a>,
-    pub(crate) deadline: Option<u64>,
+    pub(crate) expiry_time: Option<u64>,
     /// Whether the key was absent or expired before.
     pub(crate) created: bool,
     /// The creation time that the key gets, in group time (ms).
@@ -43,12 +43,12 @@ impl<'a> Change<'a> {
         content: &'a Content,
         value: RecordValue<'a>,
         current: Option<Stamp>,
-        deadline: Option<u64>,
+        expiry_time: Option<u64>,
         now_ms: u64,
     ) -> Self {
         let created = current.is_none();
         let created_ms = current.map_or(now_ms, |stamp| stamp.created_ms);
-        Self { content, value, deadline, created, created_ms, modified_ms: now_ms, is_lock: false }
+        Self { content, value, expiry_time, created, created_ms, modified_ms: now_ms, is_lock: false }
     }
 }
 
@@ -195,7 +195,7 @@ impl TtlMap {
     }
 
     pub(crate) fn write(&mut self, at: KeyLocation<'_>, change: Change<'_>) -> Result<Written, Rejection> {
-        let Change { content, value, deadline, created, created_ms, modified_ms, is_lock } = change;
+        let Change { content, value, expiry_time, created, created_ms, modified_ms, is_lock } = change;
         debug_assert!(
             used_slots(self.keyspace.owned(), &self.txns, &self.incoming).contains(at.slot)
                 || mutant!(ServeUnownedSlot),
@@ -213,16 +213,16 @@ impl TtlMap {
             return Err(Rejection::TooLarge);
         }
 
-        let deadline = self.keyspace.cap_deadline(at, value.as_bytes(), deadline);
+        let expiry_time = self.keyspace.cap_expiry_time(at, value.as_bytes(), expiry_time);
         let version = self.keyspace.next_version();
-        let is_lock = is_lock && deadline.is_some();
+        let is_lock = is_lock && expiry_time.is_some();
         if created {
             self.events.emit(at.key, EventClass::New, "new");
         }
 
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
+        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
         self.keyspace.install(at, KeyWrite::Put { stamp: &stamp, content, value, created });
-        Ok(Written { version, created, deadline, value: None, len: len as u64 })
+        Ok(Written { version, created, expiry_time, value: None, len: len as u64 })
     }
 
     /// Writes a key's value and keeps its expiry time. `current` is the stamp of its visible entry.
@@ -233,22 +233,25 @@ impl TtlMap {
         content: &Content,
         value: RecordValue<'_>,
     ) -> Result<Written, Rejection> {
-        let deadline = self.keyspace.deadline(at, Expiry::Keep, current);
-        self.write(at, Change::new(content, value, current, deadline, self.time_ms()))
+        let expiry_time = self.keyspace.expiry_time(at, Expiry::Keep, current);
+        self.write(at, Change::new(content, value, current, expiry_time, self.time_ms()))
     }
 
     /// Gives a key another expiry time and a new version. `current` is its visible entry.
-    pub(crate) fn set_deadline(
+    pub(crate) fn set_expiry_time(
         &mut self,
         at: KeyLocation<'_>,
         current: Entry,
-        deadline: Option<u64>,
+        expiry_time: Option<u64>,
     ) -> Result<Written, Rejection> {
         let Entry { created_ms, modified_ms, .. } = current;
         let content = &current.content;
         let value = RecordValue::Owned(current.value);
         let is_lock = self.view().visible(at).is_some_and(|found| found.record.stamp.is_lock);
-        self.write(at, Change { content, value, deadline, created: false, created_ms, modified_ms, is_lock })
+        self.write(
+            at,
+            Change { content, value, expiry_time, created: false, created_ms, modified_ms, is_lock },
+        )
     }
 
     /// Commits or aborts a prepared transaction, and unlocks its keys and slots. An abort also drops the keys

@@ -23,7 +23,7 @@ pub struct EvictionCandidate {
     /// The bytes that the entry takes, by the map's own accounting.
     pub bytes: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
-    pub deadline: Option<u64>,
+    pub expiry_time: Option<u64>,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
     pub is_lock: bool,
@@ -165,7 +165,7 @@ impl<'a> KeyView<'a> {
             let position = Position { slot: item.slot(), hash: item.hash() };
             let found = self
                 .entries_at(position)
-                .find(|found| found.deadline().is_some() && self.may_be_evicted(found.record.key))?;
+                .find(|found| found.expiry_time().is_some() && self.may_be_evicted(found.record.key))?;
             Some(candidate(position.slot, &found.record))
         })
     }
@@ -193,7 +193,7 @@ fn candidate(slot: Slot, record: &Record<'_>) -> EvictionCandidate {
         victim: Victim { position, version: record.stamp.version },
         namespace: record.key.namespace,
         bytes: super::usage::entry_cost(record),
-        deadline: record.stamp.deadline,
+        expiry_time: record.stamp.expiry_time,
         is_lock: record.stamp.is_lock,
         modified_ms: record.stamp.modified_ms,
     }

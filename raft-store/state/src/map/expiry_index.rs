@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::slot::{SLOTS, Slot};
 
 use crate::key_hash::{KeyHash, KeyLocation};
@@ -24,16 +24,16 @@ const RUN_ITEMS_STEP: usize = RUN_ITEMS_MAX / 8;
 pub(crate) struct ExpiryItem(u32, u32, KeyHash);
 
 const SLOT_BITS: u32 = Slot::BITS;
-const _: () = assert!(DEADLINE_MS_MAX.leading_zeros() >= SLOT_BITS && SLOTS.is_power_of_two());
+const _: () = assert!(EXPIRY_TIME_MS_MAX.leading_zeros() >= SLOT_BITS && SLOTS.is_power_of_two());
 
 impl ExpiryItem {
-    pub(crate) fn new(deadline_ms: u64, slot: Slot, hash: KeyHash) -> Self {
-        debug_assert!(deadline_ms <= DEADLINE_MS_MAX, "deadlines are capped when they are set");
-        let upper = deadline_ms << SLOT_BITS | u64::from(slot);
+    pub(crate) fn new(expiry_time_ms: u64, slot: Slot, hash: KeyHash) -> Self {
+        debug_assert!(expiry_time_ms <= EXPIRY_TIME_MS_MAX, "deadlines are capped when they are set");
+        let upper = expiry_time_ms << SLOT_BITS | u64::from(slot);
         Self((upper >> 32) as u32, upper as u32, hash)
     }
 
-    pub(crate) fn deadline_ms(self) -> u64 {
+    pub(crate) fn expiry_time_ms(self) -> u64 {
         self.upper() >> SLOT_BITS
     }
 
@@ -68,7 +68,7 @@ struct ExpiryRun {
 impl ExpiryIndex {
     /// Creates the index from items in order of slot and hash, which is the order of the entries.
     pub(crate) fn from_items(items: Vec<ExpiryItem>) -> Self {
-        let items = sort_by_deadline(items);
+        let items = sort_by_expiry_time(items);
         let run = |items: &[ExpiryItem]| ExpiryRun { first: items[0], items: items.to_vec() };
         Self { runs: items.chunks(RUN_ITEMS_MAX).map(run).collect(), len: items.len() }
     }
@@ -78,8 +78,8 @@ impl ExpiryIndex {
     }
 
     /// Returns the earliest expiry time, ms of group time.
-    pub(crate) fn next_deadline(&self) -> Option<u64> {
-        self.runs.front().map(|run| run.first.deadline_ms())
+    pub(crate) fn next_expiry_time(&self) -> Option<u64> {
+        self.runs.front().map(|run| run.first.expiry_time_ms())
     }
 
     /// Returns how many entries are expired at `now_ms`. Each fully expired run costs one step.
@@ -87,9 +87,9 @@ impl ExpiryIndex {
         let mut counted = 0;
         for (at, run) in self.runs.iter().enumerate() {
             let next_is_expired =
-                self.runs.get(at + 1).is_some_and(|next| next.first.deadline_ms() <= now_ms);
+                self.runs.get(at + 1).is_some_and(|next| next.first.expiry_time_ms() <= now_ms);
             if !next_is_expired {
-                return counted + run.items.partition_point(|item| item.deadline_ms() <= now_ms);
+                return counted + run.items.partition_point(|item| item.expiry_time_ms() <= now_ms);
             }
             counted += run.items.len();
         }
@@ -124,11 +124,11 @@ impl ExpiryIndex {
         after: Option<u64>,
     ) {
         if before != after {
-            if let Some(deadline) = before {
-                self.remove(ExpiryItem::new(deadline, slot, hash));
+            if let Some(expiry_time) = before {
+                self.remove(ExpiryItem::new(expiry_time, slot, hash));
             }
-            if let Some(deadline) = after {
-                self.insert(ExpiryItem::new(deadline, slot, hash));
+            if let Some(expiry_time) = after {
+                self.insert(ExpiryItem::new(expiry_time, slot, hash));
             }
         }
     }
@@ -146,8 +146,10 @@ impl ExpiryIndex {
     pub(crate) fn take_expired(&mut self, now_ms: u64, max: usize) -> Vec<ExpiryItem> {
         let mut taken = Vec::new();
         while let Some(run) = self.runs.front_mut() {
-            let expired =
-                run.items.partition_point(|expired| expired.deadline_ms() <= now_ms).min(max - taken.len());
+            let expired = run
+                .items
+                .partition_point(|expired| expired.expiry_time_ms() <= now_ms)
+                .min(max - taken.len());
             let is_drained = expired == run.items.len();
             taken.extend(run.items.drain(..expired));
             self.rebalance(0);
@@ -233,14 +235,15 @@ impl ExpiryIndex {
 /// Sorts items by expiry time alone, and keeps the order of equal ones. This is a radix sort from the lowest
 /// digit up, with as many digits as the expiry times differ in. For millions of items a comparison sort takes
 /// several times as long.
-fn sort_by_deadline(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
+fn sort_by_expiry_time(mut items: Vec<ExpiryItem>) -> Vec<ExpiryItem> {
     const DIGIT_BITS: u32 = 11;
-    let deadlines = || items.iter().map(|item| item.deadline_ms());
-    let first = deadlines().min().unwrap_or(0);
-    let last = deadlines().max().unwrap_or(0);
+    let expiry_times = || items.iter().map(|item| item.expiry_time_ms());
+    let first = expiry_times().min().unwrap_or(0);
+    let last = expiry_times().max().unwrap_or(0);
     let mut sorted = items.clone();
     for shift in (0..u64::BITS).step_by(DIGIT_BITS as usize).take_while(|shift| (last - first) >> shift > 0) {
-        let digit = |item: &ExpiryItem| ((item.deadline_ms() - first) >> shift) as usize % (1 << DIGIT_BITS);
+        let digit =
+            |item: &ExpiryItem| ((item.expiry_time_ms() - first) >> shift) as usize % (1 << DIGIT_BITS);
         let mut offsets = [0; 1 << DIGIT_BITS];
         for item in items.iter() {
             offsets[digit(item)] += 1;

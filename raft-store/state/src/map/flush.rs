@@ -101,7 +101,7 @@ mod tests {
             assert_eq!(map.version(), version + 1);
             assert_eq!(map.stats().keys, (0..KEYS).filter(stays).count() as u64);
             let first_left = (0..KEYS).filter(stays).find(|number| number.is_multiple_of(2));
-            assert_eq!(map.next_deadline(), first_left.map(|number| 1_001 + number));
+            assert_eq!(map.next_expiry_time(), first_left.map(|number| 1_001 + number));
             for number in 0..KEYS {
                 assert_eq!(matches!(map.get(&key(number)), Lookup::Hit(_)), stays(&number), "{number}");
             }
@@ -115,7 +115,7 @@ mod tests {
         let before: Vec<Vec<u8>> = ChunkWriter::new(map.freeze()).collect();
         let slots = map.keyspace.slots().tables().count();
         apply(&mut map, 1_000, &flush(0));
-        assert_eq!((map.stats().keys, map.stats().bytes, map.next_deadline()), (0, 0, None));
+        assert_eq!((map.stats().keys, map.stats().bytes, map.next_expiry_time()), (0, 0, None));
         assert_eq!(map.take_dropped().unwrap().tables(), slots, "nothing is freed under the map's lock");
         assert!(ChunkWriter::new(frozen).eq(before), "a snapshot in progress is unaffected");
         apply(&mut map, 1_000, &[set(1)]);
@@ -126,7 +126,7 @@ mod tests {
     fn flush_all_removes_every_namespace() {
         let mut map = filled(0..KEYS);
         assert_eq!(apply(&mut map, 1_000, &[Command::Flush(Flush::all_slots(None))]), [Reply::Done]);
-        assert_eq!((map.stats().keys, map.next_deadline()), (0, None));
+        assert_eq!((map.stats().keys, map.next_expiry_time()), (0, None));
     }
 
     #[test]

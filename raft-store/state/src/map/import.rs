@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use quorate_primitives::limits::{DEADLINE_MS_MAX, IMPORTED_VERSION_MAX};
+use quorate_primitives::limits::{EXPIRY_TIME_MS_MAX, IMPORTED_VERSION_MAX};
 use quorate_primitives::mutant;
 
 use super::fill_lease::revoke_fill_lease;
@@ -74,9 +74,9 @@ impl TtlMap {
                 self.events.emit(at.key, EventClass::New, "new");
             }
             let mut entry = Cow::Borrowed(entry);
-            if entry.content.field_deadline().is_some() {
+            if entry.content.field_expiry_time().is_some() {
                 let ahead_ms = self.keyspace.time_ms().wrapping_sub(self.keyspace.wall_ms()) as i64;
-                entry.to_mut().content.shift_field_deadlines(ahead_ms);
+                entry.to_mut().content.shift_field_expiry_times(ahead_ms);
             }
             load.put(&mut self.keyspace, at, &stamp, &entry, !exists);
             return true;
@@ -92,14 +92,15 @@ impl TtlMap {
         let now_ms = self.keyspace.time_ms();
         let ahead_ms = now_ms.wrapping_sub(self.keyspace.wall_ms()) as i64;
         let to_group_time = |time_ms: u64| time_ms.saturating_add_signed(ahead_ms);
-        let deadline = entry.deadline.map(|deadline| to_group_time(deadline).min(DEADLINE_MS_MAX));
-        if deadline.is_some_and(|deadline| deadline <= now_ms) {
+        let expiry_time =
+            entry.expiry_time.map(|expiry_time| to_group_time(expiry_time).min(EXPIRY_TIME_MS_MAX));
+        if expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms) {
             return None;
         }
-        let deadline = self.keyspace.cap_deadline(at, &entry.value, deadline);
+        let expiry_time = self.keyspace.cap_expiry_time(at, &entry.value, expiry_time);
         let modified_ms = to_group_time(entry.modified_ms).min(now_ms);
         let created_ms = to_group_time(entry.created_ms).min(modified_ms);
-        let is_lock = is_lock && deadline.is_some();
-        Some(Stamp { version: self.keyspace.next_version(), deadline, created_ms, modified_ms, is_lock })
+        let is_lock = is_lock && expiry_time.is_some();
+        Some(Stamp { version: self.keyspace.next_version(), expiry_time, created_ms, modified_ms, is_lock })
     }
 }

@@ -151,7 +151,7 @@ pub struct MapStats {
 }
 
 /// A change of an entry's expiry time, which the expiry index does not reflect yet.
-pub(super) struct DeadlineChange<'a> {
+pub(super) struct ExpiryTimeChange<'a> {
     pub(super) at: KeyLocation<'a>,
     pub(super) before: Option<u64>,
     pub(super) after: Option<u64>,
@@ -380,21 +380,24 @@ impl Keyspace {
             self.record_removal_as(at, stamp.version.saturating_sub(1), RemovalCause::Expire);
         }
         self.record_key_change(at, stamp.version, ChangeKind::Put);
-        self.expiry_index.change(at, old.and_then(|old| old.deadline), stamp.deadline);
-        self.reindex_fields(at, old.and_then(|old| old.field_deadline), content.field_deadline());
+        self.expiry_index.change(at, old.and_then(|old| old.expiry_time), stamp.expiry_time);
+        self.reindex_fields(at, old.and_then(|old| old.field_expiry_time), content.field_expiry_time());
     }
 
     /// Copies an entry to a scratch keyspace, with its version and times.
     pub(super) fn put_entry(&mut self, at: KeyLocation<'_>, entry: Entry, is_lock: bool) {
-        let Entry { value, content, version, deadline, created_ms, modified_ms, .. } = entry;
-        let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock };
+        let Entry { value, content, version, expiry_time, created_ms, modified_ms, .. } = entry;
+        let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
     /// Lets `write` overwrite entries directly, for parallel replay. It must return every expiry time that it
     /// changed. Neither dirty keys nor the change feed record these writes.
-    pub(super) fn write_slots<'a>(&mut self, write: impl FnOnce(&mut Slots) -> Vec<Vec<DeadlineChange<'a>>>) {
-        for DeadlineChange { at, before, after } in write(&mut self.slots).into_iter().flatten() {
+    pub(super) fn write_slots<'a>(
+        &mut self,
+        write: impl FnOnce(&mut Slots) -> Vec<Vec<ExpiryTimeChange<'a>>>,
+    ) {
+        for ExpiryTimeChange { at, before, after } in write(&mut self.slots).into_iter().flatten() {
             self.expiry_index.change(at, before, after);
         }
     }
@@ -445,10 +448,10 @@ impl Keyspace {
         self.dirty_keys.mark(at);
         self.retire(at, None);
         let old = self.slots.remove(slot, hash, key);
-        if let Some(deadline) = old.as_ref().and_then(|old| old.deadline) {
-            self.expiry_index.remove(ExpiryItem::new(deadline, slot, hash));
+        if let Some(expiry_time) = old.as_ref().and_then(|old| old.expiry_time) {
+            self.expiry_index.remove(ExpiryItem::new(expiry_time, slot, hash));
         }
-        self.reindex_fields(at, old.and_then(|old| old.field_deadline), None);
+        self.reindex_fields(at, old.and_then(|old| old.field_expiry_time), None);
         old.is_some()
     }
 
@@ -503,7 +506,7 @@ impl Keyspace {
                 self.expiry_index.remove(item);
             }
         }
-        if tables.iter().any(|(_, table)| table.usage().has_field_deadlines()) {
+        if tables.iter().any(|(_, table)| table.usage().has_field_expiry_times()) {
             self.field_index.discard(slots);
         }
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
@@ -562,7 +565,7 @@ impl Keyspace {
         self.dirty_keys.mark(at);
         self.retire(at, None);
         let old = self.slots.remove(at.slot, at.hash, at.key);
-        self.reindex_fields(at, old.and_then(|old| old.field_deadline), None);
+        self.reindex_fields(at, old.and_then(|old| old.field_expiry_time), None);
         self.count_expired(at);
         self.record_removal(at, RemovalCause::Expire);
     }
@@ -572,7 +575,7 @@ impl Keyspace {
         if let Some(item) = self.expiry_item(key) {
             self.expiry_index.remove(item);
         }
-        self.reindex_fields(KeyLocation::of(key), self.field_deadline(key), None);
+        self.reindex_fields(KeyLocation::of(key), self.field_expiry_time(key), None);
     }
 
     /// Undoes [`Self::suspend_expiry`].
@@ -580,20 +583,20 @@ impl Keyspace {
         if let Some(item) = self.expiry_item(key) {
             self.expiry_index.insert(item);
         }
-        self.reindex_fields(KeyLocation::of(key), None, self.field_deadline(key));
+        self.reindex_fields(KeyLocation::of(key), None, self.field_expiry_time(key));
     }
 
-    fn field_deadline(&self, key: &Key) -> Option<u64> {
-        if !self.slots.usage().has_field_deadlines() {
+    fn field_expiry_time(&self, key: &Key) -> Option<u64> {
+        if !self.slots.usage().has_field_expiry_times() {
             return None;
         }
-        self.find(KeyLocation::of(key))?.record.field_deadline
+        self.find(KeyLocation::of(key))?.record.field_expiry_time
     }
 
     fn expiry_item(&self, key: &Key) -> Option<ExpiryItem> {
         let at = KeyLocation::of(key);
-        let deadline = self.find(at)?.record.stamp.deadline?;
-        Some(ExpiryItem::new(deadline, at.slot, at.hash))
+        let expiry_time = self.find(at)?.record.stamp.expiry_time?;
+        Some(ExpiryItem::new(expiry_time, at.slot, at.hash))
     }
 
     pub(super) fn dirty_keys(&mut self) -> &mut DirtyKeys {
@@ -671,9 +674,9 @@ impl BulkLoad {
         builder.push(at.slot, at.hash, &Record::from_validated(&keyspace.scratch), value);
         keyspace.dirty_keys.mark(at);
         keyspace.record_key_change(at, stamp.version, ChangeKind::Put);
-        keyspace.reindex_fields(at, None, content.field_deadline());
-        if let Some(deadline) = stamp.deadline {
-            keyspace.expiry_index.insert(ExpiryItem::new(deadline, at.slot, at.hash));
+        keyspace.reindex_fields(at, None, content.field_expiry_time());
+        if let Some(expiry_time) = stamp.expiry_time {
+            keyspace.expiry_index.insert(ExpiryItem::new(expiry_time, at.slot, at.hash));
         }
     }
 
@@ -698,8 +701,8 @@ pub(super) fn store(
     let value = value.of_content(content);
     record.clear();
     put_head(record, stamp, key, content, value.len());
-    let bytes = usage::cost_of_parts(record.len(), value.len(), stamp.deadline.is_some())
-        + usage::field_index_cost(key, content.field_deadline());
+    let bytes = usage::cost_of_parts(record.len(), value.len(), stamp.expiry_time.is_some())
+        + usage::field_index_cost(key, content.field_expiry_time());
     if value.len() <= INLINE_VALUE_BYTES_MAX {
         value.put(record);
     }
@@ -711,7 +714,7 @@ pub(super) fn store(
     let draft = NewEntry {
         hash,
         key,
-        deadline: stamp.deadline,
+        expiry_time: stamp.expiry_time,
         is_lock: stamp.is_lock,
         record,
         large: value.into_large(),

@@ -15,7 +15,7 @@ use quorate_primitives::slot::Slot;
 
 use super::expiry_index::ExpiryItem;
 use super::page::{PAGE_BYTES_MAX, Piece, RecordPage};
-use super::record::{LargeValue, Record, Stamp, field_deadline_of};
+use super::record::{LargeValue, Record, Stamp, field_expiry_time_of};
 use super::{Entry, ValuePart, usage};
 use crate::collection::{Collection, CollectionReply};
 use crate::command::{Content, Rejection, decompress, uncompressed_len};
@@ -34,7 +34,7 @@ pub(crate) struct Leaf {
 pub(crate) struct NewEntry<'a> {
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
-    pub(crate) deadline: Option<u64>,
+    pub(crate) expiry_time: Option<u64>,
     pub(crate) is_lock: bool,
     /// The record as it is stored in a page.
     pub(crate) record: &'a [u8],
@@ -51,8 +51,8 @@ pub struct FoundRecord<'a> {
 /// A summary of a replaced or removed entry, for updating the usage and the expiry index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntrySummary {
-    pub(crate) deadline: Option<u64>,
-    pub(crate) field_deadline: Option<u64>,
+    pub(crate) expiry_time: Option<u64>,
+    pub(crate) field_expiry_time: Option<u64>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
     pub(crate) is_lock: bool,
@@ -62,8 +62,8 @@ impl NewEntry<'_> {
     /// Returns the summary of this entry, given its cost in bytes.
     pub(super) fn summary(&self, bytes: u64) -> EntrySummary {
         EntrySummary {
-            deadline: self.deadline,
-            field_deadline: field_deadline_of(self.record),
+            expiry_time: self.expiry_time,
+            field_expiry_time: field_expiry_time_of(self.record),
             bytes,
             is_lock: self.is_lock,
         }
@@ -72,8 +72,8 @@ impl NewEntry<'_> {
 
 impl FoundRecord<'_> {
     pub(crate) fn expiry_item(&self, slot: Slot) -> Option<ExpiryItem> {
-        let deadline = self.record.stamp.deadline?;
-        Some(ExpiryItem::new(deadline, slot, hash_of(self.record.key)))
+        let expiry_time = self.record.stamp.expiry_time?;
+        Some(ExpiryItem::new(expiry_time, slot, hash_of(self.record.key)))
     }
 
     pub(crate) fn to_entry(self) -> Entry {
@@ -188,14 +188,14 @@ impl FoundRecord<'_> {
     }
 
     /// Returns the group time when the entry expires (ms), or `None` if it never expires.
-    pub fn deadline(&self) -> Option<u64> {
-        self.record.stamp.deadline
+    pub fn expiry_time(&self) -> Option<u64> {
+        self.record.stamp.expiry_time
     }
 
     /// Returns the earliest expiry time of the entry and its hash fields, if it has passed at `now_ms`.
     pub fn due_since(&self, now_ms: u64) -> Option<u64> {
-        let earliest = self.record.stamp.deadline.into_iter().chain(self.record.field_deadline).min();
-        earliest.filter(|&deadline| deadline <= now_ms)
+        let earliest = self.record.stamp.expiry_time.into_iter().chain(self.record.field_expiry_time).min();
+        earliest.filter(|&expiry_time| expiry_time <= now_ms)
     }
 
     /// Returns the uncompressed value.

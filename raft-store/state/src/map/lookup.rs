@@ -47,8 +47,9 @@ impl<'a> KeyView<'a> {
     /// Returns the earliest expiry time of a key or its hash fields that has passed at `now_ms`, and that
     /// takes effect only with a further log entry. Until then, the key's state is out of date.
     pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
-        let deadline = self.visible(key.into())?.deadline();
-        let pending = deadline.filter(|&deadline| self.keyspace.time_ms() < deadline && deadline <= now_ms);
+        let expiry_time = self.visible(key.into())?.expiry_time();
+        let pending =
+            expiry_time.filter(|&expiry_time| self.keyspace.time_ms() < expiry_time && expiry_time <= now_ms);
         pending.into_iter().chain(self.fields_due_since(key, now_ms)).min()
     }
 

@@ -306,9 +306,9 @@ impl TtlMap {
     }
 
     /// Returns the earliest expiry time of all entries and hash fields, expired or not.
-    pub fn next_deadline(&self) -> Option<u64> {
-        let of_fields = self.keyspace.field_index().next_deadline();
-        self.keyspace.expiry_index().next_deadline().into_iter().chain(of_fields).min()
+    pub fn next_expiry_time(&self) -> Option<u64> {
+        let of_fields = self.keyspace.field_index().next_expiry_time();
+        self.keyspace.expiry_index().next_expiry_time().into_iter().chain(of_fields).min()
     }
 
     /// Returns the number of entries, including expired ones that are not removed yet.

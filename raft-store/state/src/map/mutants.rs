@@ -13,8 +13,8 @@ impl FrozenMap {
     /// Returns the altered map that a snapshot stores when a seeded snapshot bug is active.
     pub fn mutated(mut self) -> Self {
         mutant!(SnapshotMissesLast => self.forget_newest());
-        mutant!(SnapshotForgetsDeadlines => self.forget_deadlines());
-        mutant!(SnapshotForgetsFieldDeadlines => self.forget_field_deadlines());
+        mutant!(SnapshotForgetsDeadlines => self.forget_expiry_times());
+        mutant!(SnapshotForgetsFieldDeadlines => self.forget_field_expiry_times());
         self
     }
 
@@ -30,10 +30,10 @@ impl FrozenMap {
         }
     }
 
-    fn forget_field_deadlines(&mut self) {
+    fn forget_field_expiry_times(&mut self) {
         let before = self.slots.clone();
         for (slot, table) in before.tables() {
-            for found in table.iter().filter(|found| found.record.field_deadline.is_some()) {
+            for found in table.iter().filter(|found| found.record.field_expiry_time.is_some()) {
                 let Content::Collection(Collection::Hash(hash)) = found.content() else { continue };
                 let content = Content::Collection(Collection::Hash(Dict::clone(&hash).into()));
                 let at = KeyLocation { slot, hash: hash_of(found.record.key), key: found.record.key };
@@ -42,12 +42,12 @@ impl FrozenMap {
         }
     }
 
-    fn forget_deadlines(&mut self) {
+    fn forget_expiry_times(&mut self) {
         let mut builder = SlotsBuilder::default();
         for (slot, table) in self.slots.tables() {
             for found in table.iter() {
                 let record = found.record;
-                let stamp = Stamp { deadline: None, is_lock: false, ..record.stamp };
+                let stamp = Stamp { expiry_time: None, is_lock: false, ..record.stamp };
                 let mut head = Vec::new();
                 put_head(&mut head, &stamp, record.key, &found.content(), record.value_len);
                 let mut value = Vec::new();

@@ -125,7 +125,7 @@ pub struct Entry {
     /// The group's version when the entry last changed.
     pub version: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
-    pub deadline: Option<u64>,
+    pub expiry_time: Option<u64>,
     /// Group time when the key was created, ms.
     pub created_ms: u64,
     /// The group time when the value last changed, ms. A new expiry time alone does not change it.
@@ -195,7 +195,11 @@ impl Entry {
         /// The flags, lengths, version and times of a typical record.
         const NUMBERS_BYTES: usize = 20;
         let value_len = if self.stored_bytes() == 0 { self.len as usize } else { self.stored_bytes() };
-        super::usage::cost_of_parts(key.as_bytes().len() + NUMBERS_BYTES, value_len, self.deadline.is_some())
+        super::usage::cost_of_parts(
+            key.as_bytes().len() + NUMBERS_BYTES,
+            value_len,
+            self.expiry_time.is_some(),
+        )
     }
 
     /// Returns the encoded size of the value in bytes, without decompressing it.
@@ -221,7 +225,7 @@ pub enum Lookup {
 /// Appends an entry.
 pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     put_u64(out, entry.version);
-    put_option(out, entry.deadline, put_u64);
+    put_option(out, entry.expiry_time, put_u64);
     put_u64(out, entry.created_ms);
     put_u64(out, entry.modified_ms);
     put_content(out, &entry.content);
@@ -236,12 +240,12 @@ pub fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
 /// If the input is truncated, or has an invalid flag, length or content type.
 pub fn entry(input: &mut Decoder) -> Result<Entry, DecodeError> {
     let version = input.u64()?;
-    let deadline = input.option(Decoder::u64)?;
+    let expiry_time = input.option(Decoder::u64)?;
     let created_ms = input.u64()?;
     let modified_ms = input.u64()?;
     let content = content(input)?;
     let len = input.varint()?;
-    Ok(Entry { value: input.bytes()?, len, content, version, deadline, created_ms, modified_ms })
+    Ok(Entry { value: input.bytes()?, len, content, version, expiry_time, created_ms, modified_ms })
 }
 
 /// Appends the result of a look-up.

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, put_varint};
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{
-    CONTENT_TYPE_BYTES_MAX, DEADLINE_MS_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING,
+    CONTENT_TYPE_BYTES_MAX, EXPIRY_TIME_MS_MAX, KEY_BYTES_MAX, TAGS_BYTES_MAX, VALUE_BYTES_CEILING,
 };
 
 use super::{Entry, KeyRef};
@@ -43,21 +43,21 @@ pub(super) const BESIDES_KEY_BYTES_MAX: usize =
 const COLLECTION_BYTES_MAX: usize = 1 << 48;
 
 const CONTENT_BITS: u8 = 0b0011;
-const HAS_DEADLINE: u8 = 0b0100;
+const HAS_EXPIRY_TIME: u8 = 0b0100;
 const WAS_MODIFIED: u8 = 0b1000;
 const HAS_NAMESPACE: u8 = 0b1_0000;
 const IS_LOCK: u8 = 0b10_0000;
 const IS_COMPRESSED: u8 = 0b100_0000;
 const IS_COLLECTION: u8 = 0b1000_0000;
 /// A collection has no content type, so one of those bits says that it has field expiry times.
-const HAS_FIELD_DEADLINE: u8 = IS_COLLECTION | 1;
+const HAS_FIELD_EXPIRY_TIME: u8 = IS_COLLECTION | 1;
 const MEDIA: u8 = 3;
 
 /// The version and the times of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) version: u64,
-    pub(crate) deadline: Option<u64>,
+    pub(crate) expiry_time: Option<u64>,
     pub(crate) created_ms: u64,
     pub(crate) modified_ms: u64,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
@@ -67,7 +67,7 @@ pub(crate) struct Stamp {
 
 impl Stamp {
     pub(crate) fn is_expired(&self, now_ms: u64) -> bool {
-        self.deadline.is_some_and(|deadline| deadline <= now_ms)
+        self.expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms)
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Record<'a> {
     pub(crate) key: KeyRef<'a>,
     pub(crate) stamp: Stamp,
     /// The earliest field expiry time of a hash.
-    pub(crate) field_deadline: Option<u64>,
+    pub(crate) field_expiry_time: Option<u64>,
     /// The length of the value as it is stored.
     pub(crate) value_len: usize,
     pub(crate) is_compressed: bool,
@@ -106,10 +106,10 @@ pub(crate) fn put_head(
     value_len: usize,
 ) {
     let modified = stamp.modified_ms.wrapping_sub(stamp.created_ms);
-    let field_deadline = content.field_deadline();
+    let field_expiry_time = content.field_expiry_time();
     let flags = [
-        (field_deadline.is_some(), HAS_FIELD_DEADLINE),
-        (stamp.deadline.is_some(), HAS_DEADLINE),
+        (field_expiry_time.is_some(), HAS_FIELD_EXPIRY_TIME),
+        (stamp.expiry_time.is_some(), HAS_EXPIRY_TIME),
         (modified > 0, WAS_MODIFIED),
         (key.namespace != 0, HAS_NAMESPACE),
         (stamp.is_lock, IS_LOCK),
@@ -131,11 +131,11 @@ pub(crate) fn put_head(
     if modified > 0 {
         put_varint(out, modified);
     }
-    if let Some(deadline) = stamp.deadline {
-        put_varint(out, deadline.wrapping_sub(stamp.modified_ms));
+    if let Some(expiry_time) = stamp.expiry_time {
+        put_varint(out, expiry_time.wrapping_sub(stamp.modified_ms));
     }
-    if let Some(deadline) = field_deadline {
-        put_varint(out, deadline);
+    if let Some(expiry_time) = field_expiry_time {
+        put_varint(out, expiry_time);
     }
 
     if content.tags().is_some() {
@@ -160,13 +160,13 @@ impl<'a> Record<'a> {
         let mut input = Input(bytes);
         let flags = input.byte()?;
         let is_collection = flags & IS_COLLECTION != 0;
-        if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) & !HAS_FIELD_DEADLINE != 0 {
+        if is_collection && flags & (CONTENT_BITS | IS_COMPRESSED) & !HAS_FIELD_EXPIRY_TIME != 0 {
             return Err(DecodeError::Unknown { what: "record flags", value: flags.into() });
         }
 
         let key = input.key(flags)?;
         let stamp = input.stamp(flags)?;
-        let field_deadline = if has_field_deadline(flags) { Some(input.varint()?) } else { None };
+        let field_expiry_time = if has_field_expiry_time(flags) { Some(input.varint()?) } else { None };
 
         let content = if is_collection { 0 } else { flags & CONTENT_BITS };
         let base = ContentInfo { content, media: &[], tags: &[] };
@@ -183,7 +183,7 @@ impl<'a> Record<'a> {
         Ok(Self {
             key,
             stamp,
-            field_deadline,
+            field_expiry_time,
             value_len,
             is_compressed,
             is_collection,
@@ -225,18 +225,18 @@ impl<'a> Record<'a> {
 
     /// Builds an entry from the record. `value` may be partial; `len` is the full value's length.
     pub(crate) fn to_entry(self, value: Bytes, len: u64, content: Content) -> Entry {
-        let Stamp { version, deadline, created_ms, modified_ms, .. } = self.stamp;
-        Entry { value, len, content, version, deadline, created_ms, modified_ms }
+        let Stamp { version, expiry_time, created_ms, modified_ms, .. } = self.stamp;
+        Entry { value, len, content, version, expiry_time, created_ms, modified_ms }
     }
 }
 
-fn has_field_deadline(flags: u8) -> bool {
-    flags & HAS_FIELD_DEADLINE == HAS_FIELD_DEADLINE
+fn has_field_expiry_time(flags: u8) -> bool {
+    flags & HAS_FIELD_EXPIRY_TIME == HAS_FIELD_EXPIRY_TIME
 }
 
-/// Returns the [`Record::field_deadline`] of a valid record. It decodes only a record that has one.
-pub(super) fn field_deadline_of(bytes: &[u8]) -> Option<u64> {
-    if has_field_deadline(bytes[0]) { Record::from_validated(bytes).field_deadline } else { None }
+/// Returns the [`Record::field_expiry_time`] of a valid record. It decodes only a record that has one.
+pub(super) fn field_expiry_time_of(bytes: &[u8]) -> Option<u64> {
+    if has_field_expiry_time(bytes[0]) { Record::from_validated(bytes).field_expiry_time } else { None }
 }
 
 #[inline]
@@ -425,18 +425,18 @@ impl<'a> Input<'a> {
         if later == 0 && flags & WAS_MODIFIED != 0 {
             return Err(DecodeError::Invalid("modification time"));
         }
-        let mut deadline = None;
-        if flags & HAS_DEADLINE != 0 {
-            deadline = Some(modified_ms.wrapping_add(self.varint()?));
+        let mut expiry_time = None;
+        if flags & HAS_EXPIRY_TIME != 0 {
+            expiry_time = Some(modified_ms.wrapping_add(self.varint()?));
         }
-        if deadline > Some(DEADLINE_MS_MAX) {
+        if expiry_time > Some(EXPIRY_TIME_MS_MAX) {
             return Err(DecodeError::Invalid("deadline"));
         }
         let is_lock = flags & IS_LOCK != 0;
-        if is_lock && deadline.is_none() {
+        if is_lock && expiry_time.is_none() {
             return Err(DecodeError::Invalid("lock"));
         }
-        Ok(Stamp { version, deadline, created_ms, modified_ms, is_lock })
+        Ok(Stamp { version, expiry_time, created_ms, modified_ms, is_lock })
     }
 
     /// Reads the media type and tags of a record whose flags indicate a media type.

@@ -17,7 +17,7 @@ use quorate_primitives::key::FILL_LEASES;
 use quorate_primitives::slot::Slot;
 
 use super::fill_lease::has_fill_leases;
-use super::keyspace::{DeadlineChange, store};
+use super::keyspace::{ExpiryTimeChange, store};
 use super::lookup::PREFETCH_BATCH;
 use super::{Change, KeyLocation, KeyRef, Keyspace, Slots, Stamp, TtlMap};
 use crate::command::{Command, CommandBatch, Expiry, Set, TaggedProposal};
@@ -80,7 +80,7 @@ impl TtlMap {
 
     /// Returns the earliest group time at which a log entry would remove an expired key.
     fn first_expiry(&self) -> u64 {
-        self.next_deadline().unwrap_or(u64::MAX)
+        self.next_expiry_time().unwrap_or(u64::MAX)
     }
 
     /// Returns whether a log entry consists only of `Set` commands that will succeed.
@@ -89,7 +89,7 @@ impl TtlMap {
         if self.txns.has_locked_keys()
             || !self.keyspace.ttl_policies().is_empty()
             || has_leases
-            || self.keyspace.slots().usage().has_field_deadlines()
+            || self.keyspace.slots().usage().has_field_expiry_times()
             || !self.invalidations.is_empty()
         {
             return false;
@@ -145,9 +145,9 @@ fn apply_run(keyspace: &mut Keyspace, run: Vec<Write<'_>>) {
         for write in run {
             partitions[Slots::partition_of(write.at.slot, threads)].1.push(write);
         }
-        let (shards, deadline_changes) = parallel_map(partitions, apply_writes).into_iter().unzip();
+        let (shards, expiry_time_changes) = parallel_map(partitions, apply_writes).into_iter().unzip();
         *slots = Slots::join(shards, &before);
-        deadline_changes
+        expiry_time_changes
     });
 }
 
@@ -178,25 +178,25 @@ impl ReplayEntry {
     }
 }
 
-fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec<DeadlineChange<'a>>) {
+fn apply_writes<'a>((mut slots, writes): (Slots, Vec<Write<'a>>)) -> (Slots, Vec<ExpiryTimeChange<'a>>) {
     let mut record = Vec::new();
-    let mut deadline_changes = Vec::new();
+    let mut expiry_time_changes = Vec::new();
     for chunk in writes.chunks(PREFETCH_BATCH) {
         slots.prefetch(&chunk.iter().map(|write| Some(write.at)).collect::<Vec<_>>());
         for &Write { at, set, version, now_ms } in chunk {
             let current = slots.get(at.slot, at.hash, at.key).map(|found| found.record.stamp);
-            let deadline = set.expiry.deadline(now_ms, current.and_then(|stamp| stamp.deadline));
-            let change = set.change(current, deadline, now_ms);
+            let expiry_time = set.expiry.expiry_time(now_ms, current.and_then(|stamp| stamp.expiry_time));
+            let change = set.change(current, expiry_time, now_ms);
             let Change { content, value, created_ms, modified_ms, .. } = change;
-            let stamp = Stamp { version, deadline, created_ms, modified_ms, is_lock: false };
+            let stamp = Stamp { version, expiry_time, created_ms, modified_ms, is_lock: false };
             let old = store(&mut slots, &mut record, at, &stamp, content, value);
-            let before = old.and_then(|old| old.deadline);
-            if before != deadline {
-                deadline_changes.push(DeadlineChange { at, before, after: deadline });
+            let before = old.and_then(|old| old.expiry_time);
+            if before != expiry_time {
+                expiry_time_changes.push(ExpiryTimeChange { at, before, after: expiry_time });
             }
         }
     }
-    (slots, deadline_changes)
+    (slots, expiry_time_changes)
 }
 
 #[cfg(test)]

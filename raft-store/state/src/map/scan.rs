@@ -88,7 +88,7 @@ pub struct KeyPage {
     /// has ended.
     pub next: Option<Position>,
     /// The earliest expiry time of the returned keys.
-    pub deadline: Option<u64>,
+    pub expiry_time: Option<u64>,
 }
 
 impl Position {
@@ -251,8 +251,9 @@ impl ScanPageBuilder {
         let entry = (request.values && self.has_capacity(request, &found)).then(|| found.to_entry());
         let key = found.record.key;
         self.bytes += key.user_key.len() + entry.as_ref().map_or(0, Entry::uncompressed_bytes);
-        let deadlines = [self.page.deadline, found.record.stamp.deadline, found.record.field_deadline];
-        self.page.deadline = deadlines.into_iter().flatten().min();
+        let expiry_times =
+            [self.page.expiry_time, found.record.stamp.expiry_time, found.record.field_expiry_time];
+        self.page.expiry_time = expiry_times.into_iter().flatten().min();
         self.page.found.push((key.to_key(), entry));
     }
 }

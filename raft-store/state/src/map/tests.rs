@@ -41,7 +41,7 @@ fn check_against(model: &Model, map: &TtlMap) -> Result<(), TestCaseError> {
         (model.time_ms, model.wall_ms, model.version)
     );
     prop_assert_eq!(map.stats(), model.stats());
-    prop_assert_eq!(map.next_deadline(), model.next_deadline());
+    prop_assert_eq!(map.next_expiry_time(), model.next_expiry_time());
     for key in keys() {
         let removed = model.removed.get(&key.slot()).copied();
         prop_assert_eq!(map.keyspace.slots().tombstone_version(key.slot()), removed.unwrap_or(0));
@@ -179,13 +179,13 @@ fn expiry_removes_limited_number_per_entry() {
     // The earliest expiry times go first, and each command adds two removals to the budget.
     apply(&mut map, 200, &[set(numbered(1000), 50), set(numbered(1001), 50)]);
     assert_eq!(map.stats().keys, 227 - (64 + 2 * 2 + 227 / 32) + 2);
-    assert_eq!(map.next_deadline(), Some(110));
+    assert_eq!(map.next_expiry_time(), Some(110));
     apply(&mut map, 200, &[]);
-    assert_eq!(map.next_deadline(), Some(111));
+    assert_eq!(map.next_expiry_time(), Some(111));
 }
 
 #[test]
-fn equal_deadlines_expire_in_slot_hash_key_order() {
+fn equal_expiry_times_expire_in_slot_hash_key_order() {
     let mut map = TtlMap::owning_all();
     let mut keys: Vec<Key> = (0..300).map(numbered).collect();
     keys.extend((0..20).map(|n| Key::new(9, format!("{{key 7}}{n}").as_bytes()).unwrap()));
@@ -329,5 +329,5 @@ fn large_value_is_shared_by_reads_and_ttl_updates() {
 fn new_map_is_empty_and_owns_no_slots() {
     let map = TtlMap::new();
     assert_eq!(map.get(&numbered(1)), Lookup::NotOwner);
-    assert_eq!((map.stats(), map.next_deadline()), (MapStats::default(), None));
+    assert_eq!((map.stats(), map.next_expiry_time()), (MapStats::default(), None));
 }

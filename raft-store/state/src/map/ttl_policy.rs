@@ -58,28 +58,28 @@ fn mixed(number: u64) -> u64 {
 impl Keyspace {
     /// Returns the expiry time that a key gets if it is written now. `current` is the stamp of its visible
     /// entry.
-    pub(crate) fn deadline(
+    pub(crate) fn expiry_time(
         &self,
         at: KeyLocation<'_>,
         expiry: Expiry,
         current: Option<Stamp>,
     ) -> Option<u64> {
         let now_ms = self.time_ms();
-        let old = current.and_then(|stamp| stamp.deadline);
+        let old = current.and_then(|stamp| stamp.expiry_time);
         let expiry = expiry.relative_to(self.wall_ms());
         let Some(policy) = self.ttl_policies().get(&at.key.namespace) else {
-            return expiry.deadline(now_ms, old);
+            return expiry.expiry_time(now_ms, old);
         };
         let ttl_ms = match expiry {
             Expiry::Default => policy.default_ms.or(policy.max_ms),
             Expiry::Keep if current.is_none() => policy.default_ms.or(policy.max_ms),
             Expiry::JitteredMs(ttl_ms) => Some(ttl_ms),
             Expiry::Never | Expiry::AfterMs(_) | Expiry::AtMs(_) | Expiry::Keep => {
-                return expiry.deadline(now_ms, old);
+                return expiry.expiry_time(now_ms, old);
             }
         };
         let ttl_ms = policy.with_jitter(ttl_ms?.min(policy.max_ms.unwrap_or(u64::MAX)), self.version() + 1);
-        Expiry::AfterMs(ttl_ms).deadline(now_ms, old)
+        Expiry::AfterMs(ttl_ms).expiry_time(now_ms, old)
     }
 
     /// Returns the maximum TTL of a key's namespace, in ms.
@@ -88,30 +88,30 @@ impl Keyspace {
     }
 
     /// Limits the expiry time of a key that is written with `value` to the maximum TTL of its namespace.
-    pub(super) fn cap_deadline(
+    pub(super) fn cap_expiry_time(
         &self,
         at: KeyLocation<'_>,
         value: &[u8],
-        deadline: Option<u64>,
+        expiry_time: Option<u64>,
     ) -> Option<u64> {
-        let Some(max_ms) = self.ttl_max_ms(at) else { return deadline };
-        let latest = Expiry::AfterMs(max_ms).deadline(self.time_ms(), None);
+        let Some(max_ms) = self.ttl_max_ms(at) else { return expiry_time };
+        let latest = Expiry::AfterMs(max_ms).expiry_time(self.time_ms(), None);
 
         // The maximum may have been lowered since a lock was acquired. A command that writes the same lock
         // again, such as `EXPIRE` or an import, must not take away the time that its owner was granted.
-        let latest = latest.max(self.granted_deadline(at, value));
-        deadline.into_iter().chain(latest).min()
+        let latest = latest.max(self.granted_expiry_time(at, value));
+        expiry_time.into_iter().chain(latest).min()
     }
 
     /// Returns the expiry time of the lock that is stored under a key, if `value` is that same lock.
-    fn granted_deadline(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<u64> {
+    fn granted_expiry_time(&self, at: KeyLocation<'_>, value: &[u8]) -> Option<u64> {
         if !at.key.user_key().starts_with(LOCK_PREFIX) || value.len() > LOCK_VALUE_BYTES_MAX {
             return None;
         }
 
         let found = self.find(at).filter(|found| !found.record.is_collection)?;
         let is_same_lock = LockValue::of(&found).ok()? == LockValue::parse(value).ok()?;
-        found.record.stamp.deadline.filter(|_| is_same_lock)
+        found.record.stamp.expiry_time.filter(|_| is_same_lock)
     }
 }
 

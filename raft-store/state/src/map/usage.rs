@@ -36,11 +36,11 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn one(namespace: NamespaceId, EntrySummary { deadline, bytes, is_lock, .. }: EntrySummary) -> Self {
+    fn one(namespace: NamespaceId, EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
         let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
-        let deadlines_ms = deadline.map_or(0, |deadline| u128::from(deadline) * u128::from(weight));
+        let deadlines_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time) * u128::from(weight));
         let lock_bytes = if is_lock { bytes } else { 0 };
-        Self { keys: 1, bytes, lock_bytes, expiring: deadline.is_some().into(), deadlines_ms }
+        Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), deadlines_ms }
     }
 }
 
@@ -100,7 +100,7 @@ impl UsageByNamespace {
         }
     }
 
-    pub(super) fn has_field_deadlines(&self) -> bool {
+    pub(super) fn has_field_expiry_times(&self) -> bool {
         self.expiring_hashes > 0
     }
 
@@ -121,12 +121,12 @@ impl UsageByNamespace {
     }
 
     pub(super) fn add(&mut self, namespace: NamespaceId, size: EntrySummary) {
-        self.expiring_hashes += u64::from(size.field_deadline.is_some());
+        self.expiring_hashes += u64::from(size.field_expiry_time.is_some());
         self.add_count(namespace, Usage::one(namespace, size));
     }
 
     pub(super) fn remove(&mut self, namespace: NamespaceId, old: EntrySummary) {
-        self.expiring_hashes -= u64::from(old.field_deadline.is_some());
+        self.expiring_hashes -= u64::from(old.field_expiry_time.is_some());
         self.subtract_count(namespace, Usage::one(namespace, old));
     }
 
@@ -168,35 +168,35 @@ impl UsageByNamespace {
 pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 16;
 /// Memory of an expiry time beyond the record, in bytes: 12 in the expiry index and about 2 of spare
 /// capacity.
-pub(super) const DEADLINE_OVERHEAD_BYTES: u64 = 14;
+pub(super) const EXPIRY_TIME_OVERHEAD_BYTES: u64 = 14;
 /// Memory of a large value beyond its own bytes: address, length and allocation. It is stored outside the
 /// page.
 pub(super) const LARGE_VALUE_OVERHEAD_BYTES: u64 = 64;
 /// Memory of a hash with field expiry times beyond its record and a copy of its key, in bytes: its item in
 /// the field index.
-pub(super) const FIELD_DEADLINE_OVERHEAD_BYTES: u64 = 96;
+pub(super) const FIELD_EXPIRY_TIME_OVERHEAD_BYTES: u64 = 96;
 /// Memory of a non-empty slot, in bytes: its table and the capacity for page pointers.
 pub(super) const SLOT_OVERHEAD_BYTES: u64 = 200;
 
 pub(super) fn entry_cost(record: &Record<'_>) -> u64 {
-    cost_of_parts(record.head.len(), record.value_len, record.stamp.deadline.is_some())
-        + field_index_cost(record.key, record.field_deadline)
+    cost_of_parts(record.head.len(), record.value_len, record.stamp.expiry_time.is_some())
+        + field_index_cost(record.key, record.field_expiry_time)
 }
 
-pub(super) fn field_index_cost(key: KeyRef<'_>, field_deadline: Option<u64>) -> u64 {
-    field_deadline.map_or(0, |_| FIELD_DEADLINE_OVERHEAD_BYTES + key.user_key.len() as u64)
+pub(super) fn field_index_cost(key: KeyRef<'_>, field_expiry_time: Option<u64>) -> u64 {
+    field_expiry_time.map_or(0, |_| FIELD_EXPIRY_TIME_OVERHEAD_BYTES + key.user_key.len() as u64)
 }
 
-pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_deadline: bool) -> u64 {
-    let deadline = if has_deadline { DEADLINE_OVERHEAD_BYTES } else { 0 };
+pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_expiry_time: bool) -> u64 {
+    let expiry_time = if has_expiry_time { EXPIRY_TIME_OVERHEAD_BYTES } else { 0 };
     let large = if value_len > INLINE_VALUE_BYTES_MAX { LARGE_VALUE_OVERHEAD_BYTES } else { 0 };
-    (head_len + value_len) as u64 + ENTRY_OVERHEAD_BYTES + deadline + large
+    (head_len + value_len) as u64 + ENTRY_OVERHEAD_BYTES + expiry_time + large
 }
 
 pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
     EntrySummary {
-        deadline: record.stamp.deadline,
-        field_deadline: record.field_deadline,
+        expiry_time: record.stamp.expiry_time,
+        field_expiry_time: record.field_expiry_time,
         bytes: entry_cost(record),
         is_lock: record.stamp.is_lock,
     }
@@ -209,8 +209,11 @@ mod tests {
     #[test]
     fn default_namespace_usage_is_total_minus_others() {
         let entries = [(0, None), (7, Some(5)), (0, Some(3)), (9, None), (7, Some(4))];
-        let entries = entries.map(|(namespace, deadline)| {
-            (namespace, EntrySummary { deadline, field_deadline: None, bytes: 10, is_lock: namespace == 7 })
+        let entries = entries.map(|(namespace, expiry_time)| {
+            (
+                namespace,
+                EntrySummary { expiry_time, field_expiry_time: None, bytes: 10, is_lock: namespace == 7 },
+            )
         });
         let mut usage = UsageByNamespace::default();
         for (namespace, size) in entries {

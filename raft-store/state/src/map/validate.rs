@@ -41,10 +41,10 @@ impl TtlMap {
         expiry_items.sort_unstable();
 
         let mut field_index = FieldIndex::default();
-        for (slot, found) in entries().filter(|(_, found)| found.record.field_deadline.is_some()) {
+        for (slot, found) in entries().filter(|(_, found)| found.record.field_expiry_time.is_some()) {
             if self.txns.key_lock(found.record.key.into()).is_none() {
-                let deadline = found.collection().and_then(|collection| collection.field_deadline());
-                field_index.change(found.record.key, self.keyspace.owns(slot), None, deadline);
+                let expiry_time = found.collection().and_then(|collection| collection.field_expiry_time());
+                field_index.change(found.record.key, self.keyspace.owns(slot), None, expiry_time);
             }
         }
 

@@ -15,11 +15,11 @@ pub(super) const HASH_LISTPACK: u8 = 25;
 /// Valkey's expiry time value for a field without a TTL.
 const NEVER: u64 = u64::MAX;
 
-pub(super) fn has_deadlines(value_type: u8, is_valkey: bool) -> bool {
+pub(super) fn has_expiry_times(value_type: u8, is_valkey: bool) -> bool {
     if is_valkey { value_type == VALKEY_HASH } else { matches!(value_type, HASH | HASH_LISTPACK) }
 }
 
-/// Decodes a value of a type for which [`has_deadlines`] is true.
+/// Decodes a value of a type for which [`has_expiry_times`] is true.
 pub(super) fn read(
     value_type: u8,
     input: &mut Decoder,
@@ -31,18 +31,19 @@ pub(super) fn read(
             for _ in 0..count(input)? {
                 let field = string(input, budget)?;
                 let value = string(input, budget)?;
-                let deadline_ms = input.u64()?;
-                loader.add(field, &value, (deadline_ms != NEVER).then_some(deadline_ms), budget)?;
+                let expiry_time_ms = input.u64()?;
+                loader.add(field, &value, (expiry_time_ms != NEVER).then_some(expiry_time_ms), budget)?;
             }
         }
         HASH => {
             // Each expiry time is stored as its offset from the earliest one, plus 1. Zero means no TTL.
             let first_ms = input.u64()?;
             for _ in 0..count(input)? {
-                let deadline_ms = number(input)?.checked_sub(1).map(|after| first_ms.saturating_add(after));
+                let expiry_time_ms =
+                    number(input)?.checked_sub(1).map(|after| first_ms.saturating_add(after));
                 let field = string(input, budget)?;
                 let value = string(input, budget)?;
-                loader.add(field, &value, deadline_ms, budget)?;
+                loader.add(field, &value, expiry_time_ms, budget)?;
             }
         }
         _ => {
@@ -51,16 +52,16 @@ pub(super) fn read(
             while let Some(field) = triples.next_element()? {
                 let value = triples.required_element()?;
                 let text = triples.required_element()?;
-                let deadline_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-                let deadline_ms: u64 = deadline_ms.ok_or(DecodeError::Invalid("field deadline"))?;
-                loader.add(field, &value, (deadline_ms > 0).then_some(deadline_ms), budget)?;
+                let expiry_time_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
+                let expiry_time_ms: u64 = expiry_time_ms.ok_or(DecodeError::Invalid("field deadline"))?;
+                loader.add(field, &value, (expiry_time_ms > 0).then_some(expiry_time_ms), budget)?;
             }
         }
     }
 
     let mut hash = Hash::from(loader.fields);
-    for (field, deadline_ms) in loader.deadlines {
-        hash.set_deadline(&field, deadline_ms);
+    for (field, expiry_time_ms) in loader.expiry_times {
+        hash.set_expiry_time(&field, expiry_time_ms);
     }
     Ok(hash)
 }
@@ -68,7 +69,7 @@ pub(super) fn read(
 #[derive(Default)]
 struct HashLoader {
     fields: Dict,
-    deadlines: Vec<(Bytes, u64)>,
+    expiry_times: Vec<(Bytes, u64)>,
 }
 
 impl HashLoader {
@@ -76,14 +77,14 @@ impl HashLoader {
         &mut self,
         field: Bytes,
         value: &[u8],
-        deadline_ms: Option<u64>,
+        expiry_time_ms: Option<u64>,
         budget: &mut DecodeBudget,
     ) -> Result<(), DecodeError> {
         add_name(&mut self.fields, &field, value, budget)?;
-        if let Some(deadline_ms) = deadline_ms {
+        if let Some(expiry_time_ms) = expiry_time_ms {
             // The expiry times are a sorted set, which stores each field twice.
             budget.store(2 * (field.len() + size_of::<u64>()))?;
-            self.deadlines.push((field, deadline_ms));
+            self.expiry_times.push((field, expiry_time_ms));
         }
         Ok(())
     }
@@ -96,7 +97,7 @@ pub(super) fn put(out: &mut Vec<u8>, hash: &Hash, first_ms: u64) {
     for (field, value) in hash.iter() {
         put_length(
             out,
-            hash.deadline(field).map_or(0, |deadline_ms| deadline_ms.saturating_sub(first_ms) + 1),
+            hash.expiry_time(field).map_or(0, |expiry_time_ms| expiry_time_ms.saturating_sub(first_ms) + 1),
         );
         put_string(out, field);
         put_string(out, value);
@@ -109,6 +110,6 @@ pub(super) fn put_for_valkey(out: &mut Vec<u8>, hash: &Hash) {
     for (field, value) in hash.iter() {
         put_string(out, field);
         put_string(out, value);
-        put_u64(out, hash.deadline(field).unwrap_or(NEVER));
+        put_u64(out, hash.expiry_time(field).unwrap_or(NEVER));
     }
 }

@@ -20,7 +20,7 @@ pub struct RdbKey {
     /// The key's decoded value.
     pub value: RdbValue,
     /// The key's expiry time, in Unix milliseconds.
-    pub deadline_ms: Option<u64>,
+    pub expiry_time_ms: Option<u64>,
 }
 
 /// An item in an RDB file.
@@ -206,15 +206,15 @@ impl RdbReader {
 
     /// Reads one item. Returns `None` for metadata, such as a database selector.
     fn read_item(&mut self, input: &mut Decoder) -> Result<Option<RdbItem>, DecodeError> {
-        let mut deadline_ms = None;
+        let mut expiry_time_ms = None;
         loop {
             let value_type = match input.u8()? {
                 opcode::EXPIRE_TIME => {
-                    deadline_ms = Some(u64::from(input.u32()?) * 1000);
+                    expiry_time_ms = Some(u64::from(input.u32()?) * 1000);
                     continue;
                 }
                 opcode::EXPIRE_TIME_MS => {
-                    deadline_ms = Some(input.u64()?);
+                    expiry_time_ms = Some(input.u64()?);
                     continue;
                 }
                 opcode::IDLE => {
@@ -260,7 +260,7 @@ impl RdbReader {
             let mut encoded = Decoder::new(input.take(input.remaining() - after.remaining())?);
             let value = RdbValue::read(value_type, self.is_valkey, &mut encoded, IMPORT_EXPANSION_MAX);
             return Ok(Some(match value {
-                Ok(value) => RdbItem::Key(Box::new(RdbKey { database, key, value, deadline_ms })),
+                Ok(value) => RdbItem::Key(Box::new(RdbKey { database, key, value, expiry_time_ms })),
                 Err(error) => RdbItem::Invalid { database, key, error },
             }));
         }

@@ -155,7 +155,7 @@ impl RdbValue {
             _ if value_type::is_stream(value_type) => {
                 Collection::Stream(Box::new(stream::read(value_type, input, budget)?))
             }
-            _ if field_ttl::has_deadlines(value_type, is_valkey) => {
+            _ if field_ttl::has_expiry_times(value_type, is_valkey) => {
                 Collection::Hash(field_ttl::read(value_type, input, budget)?)
             }
             _ => collections::read(value_type, input, budget)?,
@@ -204,7 +204,7 @@ impl RdbValue {
         match collection {
             Collection::List(_) => value_type::LIST,
             Collection::Set(_) => value_type::SET,
-            Collection::Hash(fields) if fields.next_deadline().is_none() => value_type::HASH,
+            Collection::Hash(fields) if fields.next_expiry_time().is_none() => value_type::HASH,
             Collection::Hash(_) if is_valkey => field_ttl::VALKEY_HASH,
             Collection::Hash(_) => field_ttl::HASH,
             Collection::SortedSet(_) => value_type::SORTED_SET,
@@ -220,7 +220,7 @@ impl RdbValue {
             Self::Collection(Collection::Set(members)) => {
                 put_all(out, members.len(), members.iter().map(|(member, _)| member));
             }
-            Self::Collection(Collection::Hash(fields)) => match fields.next_deadline() {
+            Self::Collection(Collection::Hash(fields)) => match fields.next_expiry_time() {
                 Some(_) if is_valkey => field_ttl::put_for_valkey(out, fields),
                 Some(first_ms) => field_ttl::put(out, fields, first_ms),
                 None => put_all(out, fields.len(), fields.iter().flat_map(|(name, value)| [name, value])),

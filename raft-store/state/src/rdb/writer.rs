@@ -67,9 +67,9 @@ impl RdbWriter {
             out.push(opcode::SELECT_DB);
             put_length(out, key.database.into());
         }
-        if let Some(deadline_ms) = key.deadline_ms {
+        if let Some(expiry_time_ms) = key.expiry_time_ms {
             out.push(opcode::EXPIRE_TIME_MS);
-            put_u64(out, deadline_ms);
+            put_u64(out, expiry_time_ms);
         }
         out.push(value_type);
         put_string(out, &key.key);

@@ -109,10 +109,10 @@ fn split_into_tasks<E: From<DecodeError>>(
 fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Result<TtlMap, DecodeError> {
     let Header { head, keys, removed, txns, incoming, invalidations, staged, sessions, .. } = header;
     let mut parts = parts.into_iter();
-    let (mut slots, mut deadlines) = parts.next().unwrap_or_default();
-    for (more, more_deadlines) in parts {
+    let (mut slots, mut expiry_times) = parts.next().unwrap_or_default();
+    for (more, more_expiry_times) in parts {
         slots.extend(more);
-        deadlines.extend(more_deadlines);
+        expiry_times.extend(more_expiry_times);
     }
     if slots.key_count() != keys {
         return Err(DecodeError::Invalid("number of entries"));
@@ -121,5 +121,5 @@ fn merge_into_map(header: Header, parts: Vec<(Slots, Vec<ExpiryItem>)>) -> Resul
         slots.record_tombstone(slot, version);
     }
     let state = FrozenMap { header: head, slots, txns, incoming, invalidations, sessions, staged };
-    Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(deadlines)))
+    Ok(TtlMap::from_parts(state, ExpiryIndex::from_items(expiry_times)))
 }

@@ -76,7 +76,7 @@ fn decode_value<'a>(
     let collection = Collection::from_bytes(value)?;
     if !is_exempt {
         collection.check()?;
-        if collection.field_deadline() != record.field_deadline {
+        if collection.field_expiry_time() != record.field_expiry_time {
             return Err(DecodeError::Invalid("field deadline of an entry"));
         }
     }
@@ -202,7 +202,7 @@ impl<'a> RecordReader<'a> {
             Content::Collection(collection)
                 if record.is_collection
                     && len == record.value_len
-                    && collection.field_deadline() == record.field_deadline =>
+                    && collection.field_expiry_time() == record.field_expiry_time =>
             {
                 RecordValue::Collection(collection)
             }
@@ -227,7 +227,7 @@ pub(super) struct SlotRangeLoader<'a> {
     header: &'a Header,
     records: RecordReader<'a>,
     slots: SlotsBuilder,
-    deadlines: Vec<ExpiryItem>,
+    expiry_times: Vec<ExpiryItem>,
 }
 
 impl<'a> SlotRangeLoader<'a> {
@@ -236,7 +236,7 @@ impl<'a> SlotRangeLoader<'a> {
             header,
             records: RecordReader::new(exempt, span),
             slots: SlotsBuilder::default(),
-            deadlines: Vec::new(),
+            expiry_times: Vec::new(),
         }
     }
 
@@ -251,8 +251,8 @@ impl<'a> SlotRangeLoader<'a> {
     pub(super) fn push(&mut self, chunk: &[u8]) -> Result<bool, DecodeError> {
         let pushed = self.records.push(self.header, chunk, |slot, hash, record, value| {
             self.slots.push(slot, hash, record, value);
-            self.deadlines
-                .extend(record.stamp.deadline.map(|deadline| ExpiryItem::new(deadline, slot, hash)));
+            self.expiry_times
+                .extend(record.stamp.expiry_time.map(|expiry_time| ExpiryItem::new(expiry_time, slot, hash)));
         });
         if let Err(InvalidSnapshot::Value { error, .. } | InvalidSnapshot::Structure(error)) = pushed {
             return Err(error);
@@ -262,6 +262,6 @@ impl<'a> SlotRangeLoader<'a> {
 
     /// Returns the tables, and the entries with an expiry time in order of slot and hash.
     pub(super) fn finish(self) -> (Slots, Vec<ExpiryItem>) {
-        (self.slots.finish(), self.deadlines)
+        (self.slots.finish(), self.expiry_times)
     }
 }

@@ -133,7 +133,7 @@ fn chunks_are_size_limited_and_round_trip() {
     let restored = read(&chunks).unwrap();
     assert_eq!(restored.validate(), Ok(()));
     assert_eq!(restored.digest(), map.digest());
-    assert_eq!((restored.wall_ms(), restored.next_deadline()), (7_000, Some(600)));
+    assert_eq!((restored.wall_ms(), restored.next_expiry_time()), (7_000, Some(600)));
 }
 
 #[test]

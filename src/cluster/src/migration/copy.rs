@@ -204,7 +204,7 @@ impl SlotCopier {
         // Keys can still expire. Read the changed keys first, so that the removal versions and the time of
         // expired requests, which are read next, cover any key or idempotency record omitted here.
         let mut changed = followed.take_dirty_keys().ok_or_else(tracking_lost)?;
-        changed.extend(followed.copy_keys(destination.sent.lacking_deadlines(&changed)));
+        changed.extend(followed.copy_keys(destination.sent.lacking_expiry_times(&changed)));
         let given = followed.released_by(id).ok_or_else(tracking_lost)?;
         changed.retain(|copied| given.slots.contains(copied.key.slot()));
 
@@ -313,7 +313,7 @@ impl<'a> Destination<'a> {
     async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
         let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
         // The expiry times of a hash's fields travel in its chunks.
-        entry.content.shift_field_deadlines(self.ahead_ms);
+        entry.content.shift_field_expiry_times(self.ahead_ms);
         let (start, writer) = self.sent.send(&copied.key, entry, now_ms);
         // No client waits for a migration, so a short `--request-timeout` must not make it fail.
         let mut deadline = Deadline::new(Instant::now() + REQUEST_TIMEOUT_DEFAULT, REQUEST_TIMEOUT_DEFAULT);

@@ -30,7 +30,7 @@ struct SentCollection {
     view: u64,
     version: u64,
     /// Whether the destination has the key without its deadline.
-    lacks_deadline: bool,
+    lacks_expiry_time: bool,
 }
 
 impl Drop for SentCollections {
@@ -67,17 +67,17 @@ impl SentCollections {
         let base = self.sent.lock().remove(key);
         let base = base.and_then(|base| Some((self.storage.views.take(base.view)?, base.version)));
         if matches!(value.content, Content::Collection(_)) {
-            let is_near = |deadline: &mut u64| {
-                now_ms.is_some_and(|now_ms| deadline.saturating_sub(now_ms) < MIGRATION_SHORT_TTL_MS)
+            let is_near = |expiry_time: &mut u64| {
+                now_ms.is_some_and(|now_ms| expiry_time.saturating_sub(now_ms) < MIGRATION_SHORT_TTL_MS)
             };
-            let lacks_deadline = entry.deadline.take_if(is_near).is_some();
+            let lacks_expiry_time = entry.expiry_time.take_if(is_near).is_some();
             let view = FrozenViews::new_id();
             let version = entry.version;
             let data = Frozen::Value { key: key.clone(), version, value: value.clone() };
             // Such a view has no pieces, and is never refused.
             let clone = FrozenView::new(Purpose::Migration, self.source, data, |_, _| Ok(Bytes::new()));
             let _ = self.storage.views.insert(view, clone);
-            self.sent.lock().insert(key.clone(), SentCollection { view, version, lacks_deadline });
+            self.sent.lock().insert(key.clone(), SentCollection { view, version, lacks_expiry_time });
             if let Some((base, version)) = base {
                 let value = if mutant!(ForgetCollectionChanges) { base.clone() } else { value };
                 let start = StageStart::ChangesToKey { key: key.clone(), version };
@@ -98,10 +98,10 @@ impl SentCollections {
     }
 
     /// Returns the keys that the cut-over must send in addition to `changed`, which is sorted by key.
-    pub(super) fn lacking_deadlines(&self, changed: &[CopiedKey]) -> Vec<Key> {
+    pub(super) fn lacking_expiry_times(&self, changed: &[CopiedKey]) -> Vec<Key> {
         let is_changed = |key: &Key| changed.binary_search_by(|copied| copied.key.cmp(key)).is_ok();
         let sent = self.sent.lock();
-        let keys = sent.iter().filter(|(key, sent)| sent.lacks_deadline && !is_changed(key));
+        let keys = sent.iter().filter(|(key, sent)| sent.lacks_expiry_time && !is_changed(key));
         keys.map(|(key, _)| key.clone()).collect()
     }
 }

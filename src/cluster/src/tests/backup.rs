@@ -73,7 +73,7 @@ async fn imported_value_is_invisible_until_its_last_chunk() {
         len: 1000,
         content: Content::Octets,
         version: 1,
-        deadline: None,
+        expiry_time: None,
         created_ms: 0,
         modified_ms: 0,
     };

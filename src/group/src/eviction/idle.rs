@@ -229,7 +229,7 @@ mod tests {
             victim: Victim { position, version: 1 },
             namespace: 0,
             bytes: 1,
-            deadline: None,
+            expiry_time: None,
             is_lock: false,
             modified_ms,
         };

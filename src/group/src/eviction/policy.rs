@@ -156,7 +156,7 @@ fn rank(
             let reads = u64::from(stats.reads) >> halvings;
             reads << LFU_TIME_BITS | ((1_u64 << LFU_TIME_BITS) - 1).saturating_sub(stats.unused_for)
         }
-        EvictionPolicy::VolatileTtl => resident.deadline.unwrap_or(u64::MAX),
+        EvictionPolicy::VolatileTtl => resident.expiry_time.unwrap_or(u64::MAX),
         EvictionPolicy::None => unreachable!("no key is sampled under a policy that does not evict"),
     }
 }

@@ -198,7 +198,7 @@ fn volatile_policy_spares_persistent_keys_and_locks() {
 }
 
 #[test]
-fn volatile_ttl_evicts_earliest_deadline_first() {
+fn volatile_ttl_evicts_earliest_expiry_time_first() {
     let mut cache = Cache::new(EvictionPolicy::VolatileTtl, 50);
     for key in 0..60 {
         cache.set(&format!("{key}"), Expiry::AfterMs(10_000_000 - 1_000 * key), Condition::None);

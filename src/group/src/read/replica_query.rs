@@ -275,7 +275,7 @@ impl Reads {
         }
         let result = self.execute_query(map, query);
         // The keys of a scan page are known only after the query, so their expiry times are checked here.
-        if matches!(&result.output, QueryOutput::Page(page) if page.deadline.is_some_and(|at_ms| at_ms <= now_ms))
+        if matches!(&result.output, QueryOutput::Page(page) if page.expiry_time.is_some_and(|at_ms| at_ms <= now_ms))
         {
             return None;
         }
@@ -419,7 +419,7 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
         GroupQuery::Keys(keys) => keys_due_since(map, keys.iter().map(KeyRead::key), now_ms),
         GroupQuery::Compare(keys) => keys_due_since(map, keys.iter().map(|(key, _)| key.borrow()), now_ms),
         GroupQuery::Count(_) => {
-            map.next_deadline().filter(|&deadline| deadline <= now_ms && map.time_ms() < now_ms)
+            map.next_expiry_time().filter(|&expiry_time| expiry_time <= now_ms && map.time_ms() < now_ms)
         }
         // A page reports the expiry times of its keys. An expiry becomes a change when the leader's next tick
         // applies it.
@@ -429,6 +429,6 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
 
 fn keys_due_since<'k>(map: &TtlMap, keys: impl Iterator<Item = &'k Key>, now_ms: u64) -> Option<u64> {
     // Skip the lookups if nothing in the whole group has reached its expiry time.
-    map.next_deadline().filter(|&deadline| deadline <= now_ms.max(map.time_ms()))?;
+    map.next_expiry_time().filter(|&expiry_time| expiry_time <= now_ms.max(map.time_ms()))?;
     keys.filter_map(|key| map.view().due_since(key.into(), now_ms)).min()
 }

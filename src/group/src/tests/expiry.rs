@@ -20,27 +20,27 @@ const WHILE: Duration = Duration::from_millis(250);
 /// Group time counts whole milliseconds, and both ends of a span are cut down to one.
 const GRAIN: Duration = Duration::from_millis(2);
 
-fn deadline_of(replies: &Replies) -> u64 {
+fn expiry_time_of(replies: &Replies) -> u64 {
     match &replies.replies[..] {
-        [Reply::Written(written)] => written.deadline.unwrap(),
+        [Reply::Written(written)] => written.expiry_time.unwrap(),
         other => panic!("a key was to be written, and this came: {other:?}"),
     }
 }
 
 /// Asserts that a result contains the key if and only if its time is before the expiry time.
-fn assert_consistent_with_time(lookups: &QueryResult, deadline: u64) {
+fn assert_consistent_with_time(lookups: &QueryResult, expiry_time: u64) {
     let seen = value(lookups).is_some();
-    assert_eq!(seen, lookups.time_ms < deadline, "deadline {deadline}: {lookups:?}");
+    assert_eq!(seen, lookups.time_ms < expiry_time, "deadline {expiry_time}: {lookups:?}");
 }
 
-async fn read_until_expired(rig: Arc<TestGroup>, deadline: u64, lease: bool) {
+async fn read_until_expired(rig: Arc<TestGroup>, expiry_time: u64, lease: bool) {
     let mut expired = 0;
     let ends = Instant::now() + LONG;
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
         for node in VOTERS {
             let Ok(lookups) = read(&rig.at(node), "key", lease).await else { continue };
-            assert_consistent_with_time(&lookups, deadline);
+            assert_consistent_with_time(&lookups, expiry_time);
             assert!(expired == 0 || value(&lookups).is_none(), "it came back: {lookups:?}");
             expired += usize::from(value(&lookups).is_none());
         }
@@ -50,8 +50,9 @@ async fn read_until_expired(rig: Arc<TestGroup>, deadline: u64, lease: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn expired_key_never_reappears_across_leader_changes() {
     let rig = Arc::new(TestGroup::three().await);
-    let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(300))).await);
-    let watchers = [true, false].map(|lease| tokio::spawn(read_until_expired(rig.clone(), deadline, lease)));
+    let expiry_time = expiry_time_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(300))).await);
+    let watchers =
+        [true, false].map(|lease| tokio::spawn(read_until_expired(rig.clone(), expiry_time, lease)));
     for _ in 0..6 {
         let leader = rig.leader().await;
         let transferee = VOTERS[(leader as usize) % VOTERS.len()];
@@ -64,8 +65,8 @@ async fn expired_key_never_reappears_across_leader_changes() {
     }
 }
 
-async fn past(group: &Group, deadline: u64) {
-    until("the replica's clock passes the deadline", || group.now_ms() > deadline).await;
+async fn past(group: &Group, expiry_time: u64) {
+    until("the replica's clock passes the deadline", || group.now_ms() > expiry_time).await;
 }
 
 /// The expiry time has passed by the leader's clock but not in group time. The read must not report the key
@@ -75,21 +76,24 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
     for lease in [false, true] {
         let rig = TestGroup::three().await;
         let leader = rig.at(rig.leader().await);
-        let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(200))).await);
+        let expiry_time = expiry_time_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(200))).await);
         let paused = Paused::at(&leader);
-        past(&leader, deadline).await;
+        past(&leader, expiry_time).await;
         let reader = leader.clone();
         let mut reading = tokio::spawn(async move { read(&reader, "key", lease).await });
         let early = tokio::time::timeout(WHILE, &mut reading).await;
         // The expiry time may have come between the write and the pause: then there is nothing to wait for.
-        if leader.map().read_recursive().time_ms() < deadline {
+        if leader.map().read_recursive().time_ms() < expiry_time {
             assert!(early.is_err(), "no tick can have been applied: {early:?}");
         }
         drop(paused);
         let outcome = if let Ok(result) = early { result } else { soon(reading).await };
         if let Ok(lookups) = outcome.unwrap() {
             assert_eq!(value(&lookups), None);
-            assert!(lookups.time_ms >= deadline && leader.map().read().time_ms() >= deadline, "{lookups:?}");
+            assert!(
+                lookups.time_ms >= expiry_time && leader.map().read().time_ms() >= expiry_time,
+                "{lookups:?}"
+            );
         }
     }
 }
@@ -97,12 +101,13 @@ async fn read_of_an_overdue_key_waits_for_a_tick() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_kind_of_read_reports_an_overdue_key() {
     let rig = TestGroup::three().await;
-    let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(3_600_000))).await);
+    let expiry_time =
+        expiry_time_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(3_600_000))).await);
     rig.converged(&VOTERS).await;
     let compare = GroupQuery::Compare(vec![(key("key"), Condition::Present)]);
     for query in [one_key("key"), compare, GroupQuery::Count(Vec::new())] {
-        assert!(rig.at(1).reads().read_confirmed(&query, deadline - 1).is_some(), "{query:?}");
-        assert_eq!(rig.at(1).reads().read_confirmed(&query, deadline), None, "{query:?}");
+        assert!(rig.at(1).reads().read_confirmed(&query, expiry_time - 1).is_some(), "{query:?}");
+        assert_eq!(rig.at(1).reads().read_confirmed(&query, expiry_time), None, "{query:?}");
     }
 }
 
@@ -111,21 +116,21 @@ async fn a_replica_never_expires_a_key_by_its_own_clock() {
     let rig = TestGroup::three().await;
     let leader = rig.leader().await;
     let behind = rig.others(&[leader])[0];
-    let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(600))).await);
+    let expiry_time = expiry_time_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(600))).await);
     rig.converged(&VOTERS).await;
     rig.isolate(behind);
     let replica = rig.at(behind);
     let seen =
         || replica.reads().read_confirmed(&one_key("key"), replica.now_ms()).map(|found| value(&found));
     assert!(matches!(seen(), Some(Some(_))), "the test ran too slowly to be conclusive");
-    past(&replica, deadline).await;
+    past(&replica, expiry_time).await;
     assert_eq!(seen(), None, "only a tick can expire the key");
     pass(GRAIN).await;
     let lookups = replica.reads().read_stale(&one_key("key"));
     let time_ms = replica.map().read().time_ms();
     assert_eq!(lookups.time_ms, time_ms);
-    assert_consistent_with_time(&lookups, deadline);
-    assert!(time_ms < deadline, "the test ran too slowly to be conclusive");
+    assert_consistent_with_time(&lookups, expiry_time);
+    assert!(time_ms < expiry_time, "the test ran too slowly to be conclusive");
     rig.heal();
     until("the tick reaches it", || {
         replica.reads().read_stale(&one_key("key")).output == QueryOutput::Keys(vec![Lookup::Miss])
@@ -142,7 +147,7 @@ async fn a_leader_change_expires_no_key_early() {
         let rig = TestGroup::three().await;
         let old = rig.leader().await;
         let began = Instant::now();
-        let deadline = deadline_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(2500))).await);
+        let expiry_time = expiry_time_of(&rig.write(&VOTERS, set_for("key", 1, Expiry::AfterMs(2500))).await);
         rig.converged(&VOTERS).await;
         let others = rig.others(&[old]);
         if crash {
@@ -154,7 +159,7 @@ async fn a_leader_change_expires_no_key_early() {
         while !expired {
             let lookups = rig.read(&others, "key").await;
             expired = value(&lookups).is_none();
-            assert_consistent_with_time(&lookups, deadline);
+            assert_consistent_with_time(&lookups, expiry_time);
             let age = began.elapsed();
             assert!(!expired || age + GRAIN >= TTL, "expired after {age:?} (crash: {crash})");
             assert!(age < TTL + LONG, "it never expires");
@@ -172,11 +177,11 @@ async fn idle_group_removes_all_expired_keys() {
     let leader = rig.at(rig.leader().await);
     let written = (0..KEYS).map(|n| set_for(&format!("key-{n}"), 1, Expiry::AfterMs(300)));
     let proposed = leader.propose(Batch::new(&written.collect::<Vec<_>>())).await.unwrap();
-    let deadline = proposed.replies.iter().map(|reply| match reply {
-        Reply::Written(written) => written.deadline.unwrap(),
+    let expiry_time = proposed.replies.iter().map(|reply| match reply {
+        Reply::Written(written) => written.expiry_time.unwrap(),
         other => panic!("{other:?}"),
     });
-    past(&leader, deadline.max().unwrap()).await;
+    past(&leader, expiry_time.max().unwrap()).await;
     let due_at = Instant::now();
     until("all replicas are rid of them", || {
         VOTERS.iter().all(|&node| rig.at(node).map().read().stats().keys == 0)

@@ -76,9 +76,12 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
     until("the follower has the key", || has_new_value(&replica)).await;
     let found = replica.reads().read_stale(&one_key("key")).into_lookups().next();
     let Some(Lookup::Hit(entry)) = found else { panic!("{found:?}") };
-    let deadline = entry.deadline.unwrap();
-    assert_eq!(replica.reads().read_confirmed(&one_key("key"), deadline - 1).unwrap().time_ms, deadline - 1);
-    assert_eq!(replica.reads().read_confirmed(&one_key("key"), deadline), None);
+    let expiry_time = entry.expiry_time.unwrap();
+    assert_eq!(
+        replica.reads().read_confirmed(&one_key("key"), expiry_time - 1).unwrap().time_ms,
+        expiry_time - 1
+    );
+    assert_eq!(replica.reads().read_confirmed(&one_key("key"), expiry_time), None);
 }
 
 /// A client may already have read the new value from the follower.

@@ -34,8 +34,8 @@ async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
     let leader = rig.at(rig.leader().await);
     let reader = |id| prepare(id, Command::Get(Get::full(key("key"))));
     let locking = Batch::new(&[set_for("key", 1, Expiry::AfterMs(10)), reader(1)]);
-    let deadline = leader.propose(locking).await.unwrap().time_ms + 10;
-    until("the deadline passes", || leader.now_ms() > deadline).await;
+    let expiry_time = leader.propose(locking).await.unwrap().time_ms + 10;
+    until("the expiry time passes", || leader.now_ms() > expiry_time).await;
     let next = Batch::new(&[reader(2)]);
     let mut waiting = pin!(leader.latches().await_keys(&next));
     assert!(poll!(&mut waiting).is_pending());

@@ -90,7 +90,7 @@ async fn page_is_consistent_with_its_time() {
     rig.write(&VOTERS, set_for("key", "v", Expiry::AfterMs(3_600_000))).await;
     assert_eq!(values(&seek(&rig.at(rig.leader().await), &page(), false).await.unwrap()), ["v"]);
     let replies = rig.write(&VOTERS, set_for("key", "v", Expiry::AfterMs(200))).await;
-    let [Reply::Written(Written { deadline: Some(deadline), .. })] = &replies.replies[..] else {
+    let [Reply::Written(Written { expiry_time: Some(expiry_time), .. })] = &replies.replies[..] else {
         panic!("a key was to be written, and this came: {replies:?}")
     };
     let ends = Instant::now() + LONG;
@@ -99,7 +99,7 @@ async fn page_is_consistent_with_its_time() {
         assert!(Instant::now() < ends, "it never expired");
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
         let shown = values(&result).len();
-        assert_eq!(shown == 1, result.time_ms < *deadline, "deadline {deadline}: {result:?}");
+        assert_eq!(shown == 1, result.time_ms < *expiry_time, "deadline {expiry_time}: {result:?}");
         expired = expired + 1 - shown;
         assert!(expired == 0 || shown == 0, "it came back");
     }

@@ -262,8 +262,15 @@ mod tests {
         for (elements, is_read) in [(&["one"][..], true), (&[], false)] {
             let value = Default::default();
             let content = Content::Collection(Collection::List(elements.iter().collect()));
-            let entry =
-                Entry { value, len: 0, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
+            let entry = Entry {
+                value,
+                len: 0,
+                content,
+                version: 1,
+                expiry_time: None,
+                created_ms: 0,
+                modified_ms: 0,
+            };
             let mut body = Vec::new();
             put_copied_keys(
                 &mut body,

@@ -58,7 +58,7 @@ impl<'a> EntryDetails<'a> {
             version: entry.version,
             created_ms: entry.created_ms,
             modified_ms: entry.modified_ms,
-            expires_in_ms: remaining_ms(entry.deadline, time_ms),
+            expires_in_ms: remaining_ms(entry.expiry_time, time_ms),
         }
     }
 }
@@ -120,7 +120,7 @@ struct ExportedKey<'a> {
 pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_json::Result<()> {
     let collection = entry.content.collection();
     let is_dumped =
-        matches!(collection, Some(Collection::Stream(_))) || entry.content.field_deadline().is_some();
+        matches!(collection, Some(Collection::Stream(_))) || entry.content.field_expiry_time().is_some();
     let dumped = collection.filter(|_| is_dumped).map(|value| RdbValue::Collection(value.clone()).dump());
     let value = (!is_dumped).then(|| ValueView::exact(&entry.value, &entry.content));
     let exported = ExportedKey {
@@ -130,7 +130,7 @@ pub fn write_exported(out: &mut Vec<u8>, key: &[u8], entry: &Entry) -> serde_jso
         value,
         dump_b64: dumped.map(|dumped| encode_base64(&dumped)),
         tags: tags(entry),
-        expires_at_ms: entry.deadline,
+        expires_at_ms: entry.expiry_time,
     };
     serde_json::to_writer(out, &exported)
 }

@@ -141,8 +141,8 @@ impl KeyResponse<'_> {
     }
 }
 
-pub(crate) fn remaining_ms(deadline: Option<u64>, time_ms: u64) -> Option<u64> {
-    deadline.map(|deadline| deadline.saturating_sub(time_ms))
+pub(crate) fn remaining_ms(expiry_time: Option<u64>, time_ms: u64) -> Option<u64> {
+    expiry_time.map(|expiry_time| expiry_time.saturating_sub(time_ms))
 }
 
 pub(crate) fn from_read<'a>(
@@ -198,7 +198,7 @@ fn from_written<'a>(
     let body = Body::Written(WrittenBody {
         name: target.name(),
         version: written.version,
-        expires_in_ms: remaining_ms(written.deadline, time_ms),
+        expires_in_ms: remaining_ms(written.expiry_time, time_ms),
         created: written.created,
         value,
         len,
@@ -237,7 +237,7 @@ pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> Hea
     let mut headers = ResponseMeta::from_read(read).headers();
     headers.insert(header::ETAG, etag::from_version(entry.version));
     insert_fill_token(&mut headers, lease);
-    let status = match remaining_ms(entry.deadline, read.time_ms) {
+    let status = match remaining_ms(entry.expiry_time, read.time_ms) {
         // Only a value that came from the origin and was not stored has no version.
         _ if entry.version == 0 => HeaderValue::from_static("quorate; fwd=miss"),
         Some(left_ms) => ascii(format!("quorate; hit; ttl={}", left_ms / 1000)),

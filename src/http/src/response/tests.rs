@@ -17,7 +17,7 @@ fn entry() -> Entry {
         len: 14,
         content: Content::Json,
         version: 734,
-        deadline: Some(40_120),
+        expiry_time: Some(40_120),
         created_ms: 10_000,
         modified_ms: 10_500,
     }
@@ -45,7 +45,7 @@ fn written(created: bool, value: Option<&'static str>) -> Reply {
     Reply::Written(Written {
         version: 7,
         created,
-        deadline: Some(10_500),
+        expiry_time: Some(10_500),
         value: value.map(Bytes::from),
         len: 3,
     })
@@ -84,10 +84,10 @@ fn entry_is_serialised_as_documented() {
 }
 
 #[test]
-fn missing_deadline_is_null_and_binary_key_is_base64() {
+fn missing_expiry_time_is_null_and_binary_key_is_base64() {
     let target = namespaced_key(b"\xff");
     let read = read(Some(Entry {
-        deadline: None,
+        expiry_time: None,
         value: Bytes::from_static(b"\xff"),
         content: Content::Octets,
         ..entry()

@@ -91,7 +91,7 @@ impl Requests {
             len: 0,
             content: Content::Octets,
             version: clock::wall_ms().saturating_mul(VERSIONS_PER_MS),
-            deadline: Some(0),
+            expiry_time: Some(0),
             created_ms: 0,
             modified_ms: 0,
         };

@@ -331,7 +331,7 @@ impl Locks<'_> {
         };
         let found = found.unwrap_or_else(none).map_err(nothing_written)?;
         let Some(entry) = &found.entry else { return Ok((found, None)) };
-        let current = LockInfo::parse(&entry.value, entry.version, entry.deadline, found.time_ms)
+        let current = LockInfo::parse(&entry.value, entry.version, entry.expiry_time, found.time_ms)
             .map_err(|error| error.group(found.group))?;
         Ok((found, Some(current)))
     }
@@ -354,10 +354,10 @@ impl LockResult {
         match reply {
             Reply::Written(written) => {
                 let value = written.value.unwrap_or_default();
-                LockInfo::parse(&value, written.version, written.deadline, time_ms).map(Self::Acquired)
+                LockInfo::parse(&value, written.version, written.expiry_time, time_ms).map(Self::Acquired)
             }
             Reply::Found(Some(entry)) => {
-                LockInfo::parse(&entry.value, entry.version, entry.deadline, time_ms).map(Self::Busy)
+                LockInfo::parse(&entry.value, entry.version, entry.expiry_time, time_ms).map(Self::Busy)
             }
             Reply::Rejected(rejection) => Err(rejection_error(&rejection, group)),
             other => Err(refusal(other).group(group)),
@@ -378,10 +378,10 @@ pub fn was_released(WriteOk { group, reply, .. }: WriteOk) -> Result<bool> {
 }
 
 impl LockInfo {
-    fn parse(value: &[u8], version: u64, deadline: Option<u64>, now_ms: u64) -> Result<Self> {
+    fn parse(value: &[u8], version: u64, expiry_time: Option<u64>, now_ms: u64) -> Result<Self> {
         let LockValue { owner, fence } =
             LockValue::parse(value).map_err(|rejection| refusal(Reply::Rejected(rejection)))?;
-        let expires_in_ms = deadline.map_or(u64::MAX, |at| at.saturating_sub(now_ms));
+        let expires_in_ms = expiry_time.map_or(u64::MAX, |at| at.saturating_sub(now_ms));
         Ok(Self { owner, fence, expires_in_ms, version })
     }
 

@@ -172,7 +172,7 @@ impl EntryAndStamp<'_> {
 
     /// Returns whether the entry has the name and the metadata of a lock, and was written in this cluster.
     fn may_be_own_lock(&self, key: &[u8], cluster: &Bytes) -> bool {
-        let is_like_lock = |entry: &Entry| entry.content == Content::Json && entry.deadline.is_some();
+        let is_like_lock = |entry: &Entry| entry.content == Content::Json && entry.expiry_time.is_some();
         key.starts_with(LOCK_PREFIX)
             && self.entry.entry.as_ref().is_some_and(is_like_lock)
             && self.rank(cluster).is_some_and(|rank| rank.cluster == *cluster)
@@ -489,7 +489,7 @@ fn command(
         Some(_) => None,
         None => found.entry.entry.as_ref().map(|entry| (entry, found.entry.time_ms)),
     };
-    let left_ms = entry.map(|(entry, now_ms)| Some(entry.deadline?.saturating_sub(now_ms).max(1)));
+    let left_ms = entry.map(|(entry, now_ms)| Some(entry.expiry_time?.saturating_sub(now_ms).max(1)));
     // The mirror stamp outlives the key for a while, as a tombstone.
     let expiry = match left_ms {
         Some(None) => Expiry::Never,
@@ -501,7 +501,7 @@ fn command(
             let key = own_key.clone();
             let value = entry.value.clone();
             let mut content = entry.content.clone();
-            content.shift_field_deadlines(now_ms.cast_signed().saturating_neg());
+            content.shift_field_expiry_times(now_ms.cast_signed().saturating_neg());
             let expiry = left_ms.flatten().map_or(Expiry::Never, Expiry::AfterMs);
             Command::Set(Set { key, value, content, expiry, condition })
         }

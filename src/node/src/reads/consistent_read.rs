@@ -155,7 +155,7 @@ mod tests {
             len: 0,
             content,
             version,
-            deadline: None,
+            expiry_time: None,
             created_ms,
             modified_ms,
         });

@@ -145,7 +145,7 @@ fn key(input: &mut Decoder) -> Result<Key, DecodeError> {
 }
 
 fn put_page(out: &mut Vec<u8>, page: &KeyPage) {
-    put_value(out, &(page.next, page.deadline));
+    put_value(out, &(page.next, page.expiry_time));
     put_varint(out, page.found.len() as u64);
     for (key, found) in &page.found {
         put_bytes(out, key.as_bytes());
@@ -154,10 +154,10 @@ fn put_page(out: &mut Vec<u8>, page: &KeyPage) {
 }
 
 fn page(input: &mut Decoder) -> Result<KeyPage, DecodeError> {
-    let (next, deadline) = input.value()?;
+    let (next, expiry_time) = input.value()?;
     let mut found = Vec::new();
     for _ in 0..input.count()? {
         found.push((key(input)?, input.option(entry)?));
     }
-    Ok(KeyPage { found, next, deadline })
+    Ok(KeyPage { found, next, expiry_time })
 }

@@ -42,12 +42,12 @@ fn lookup() -> impl Strategy<Value = Lookup> {
 
 fn entry() -> impl Strategy<Value = Entry> {
     (bytes(), any::<u64>(), option::of(0..u64::MAX), any::<u64>(), any::<u64>()).prop_map(
-        |(value, version, deadline, created_ms, modified_ms)| Entry {
+        |(value, version, expiry_time, created_ms, modified_ms)| Entry {
             len: value.len() as u64,
             value,
             content: Content::Text,
             version,
-            deadline,
+            expiry_time,
             created_ms,
             modified_ms,
         },
@@ -119,7 +119,7 @@ fn read() -> impl Strategy<Value = GroupRead> {
 fn response() -> impl Strategy<Value = GroupResponse> {
     let keys = vec(lookup(), 0..5).prop_map(QueryOutput::Keys);
     let page = (vec((key(), option::of(entry())), 0..5), option::of(position()), option::of(any::<u64>()))
-        .prop_map(|(found, next, deadline)| QueryOutput::Page(KeyPage { found, next, deadline }));
+        .prop_map(|(found, next, expiry_time)| QueryOutput::Page(KeyPage { found, next, expiry_time }));
     let count = any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], deadlines_ms)| {
         Usage { keys, bytes, lock_bytes, expiring, deadlines_ms }
     });
@@ -148,8 +148,8 @@ fn reply() -> impl Strategy<Value = Reply> {
 fn single_reply() -> impl Strategy<Value = Reply> {
     let written = (any::<u64>(), any::<bool>(), option::of(any::<u64>()), option::of(bytes()), any::<u64>());
     prop_oneof![
-        written.prop_map(|(version, created, deadline, value, len)| {
-            Reply::Written(Written { version, created, deadline, value, len })
+        written.prop_map(|(version, created, expiry_time, value, len)| {
+            Reply::Written(Written { version, created, expiry_time, value, len })
         }),
         (any::<bool>(), any::<u64>()).prop_map(|(deleted, version)| Reply::Deleted { deleted, version }),
         Just(Reply::Done),

@@ -14,7 +14,7 @@ fn unfinished_chunk(id: u128) -> Vec<u8> {
     let value = Bytes::from(vec![7; 1 << 20]);
     let len = value.len() as u64;
     let content = Content::Octets;
-    let entry = Entry { value, len, content, version: 1, deadline: None, created_ms: 0, modified_ms: 0 };
+    let entry = Entry { value, len, content, version: 1, expiry_time: None, created_ms: 0, modified_ms: 0 };
     let key = CopiedKey { key: Key::new(1, b"k").unwrap(), entry: Some(entry), is_lock: false };
     let chunk = ImportChunk::split(TxnId(id), key, 256 << 10).next().unwrap();
     ImportChunk { stored_bytes: 1, ..chunk }.encode()

@@ -329,7 +329,7 @@ impl RunningImport<'_, '_> {
 /// Returns whether the entry is a hash whose fields have all expired at `time_ms`.
 fn is_emptied_by(entry: &Entry, time_ms: u64) -> bool {
     let Content::Collection(Collection::Hash(hash)) = &entry.content else { return false };
-    hash.iter().all(|(field, _)| hash.deadline(field).is_some_and(|deadline| deadline <= time_ms))
+    hash.iter().all(|(field, _)| hash.expiry_time(field).is_some_and(|expiry_time| expiry_time <= time_ms))
 }
 
 fn is_large(entry: &Entry) -> bool {
@@ -342,7 +342,7 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
     let tolerance_ms = IMPORT_TTL_TOLERANCE.as_millis() as u64;
 
     let source_ttl =
-        source.and_then(|entry| entry.deadline).map(|deadline| deadline.saturating_sub(wall_ms()));
+        source.and_then(|entry| entry.expiry_time).map(|expiry_time| expiry_time.saturating_sub(wall_ms()));
     let target_ttl = target.as_ref().and_then(|entry| entry["expires_in_ms"].as_u64());
     let is_expiring = |ttl: Option<u64>| ttl.is_some_and(|ttl| ttl <= tolerance_ms);
     let soon_ms = wall_ms() + tolerance_ms;
@@ -359,7 +359,8 @@ fn difference(source: Option<&Entry>, target: Option<Value>, limits_ttl: bool) -
         (Some(source), Some(target)) => (source, target),
     };
 
-    let has_expiring_field = source.content.field_deadline().is_some_and(|deadline| deadline <= soon_ms);
+    let has_expiring_field =
+        source.content.field_expiry_time().is_some_and(|expiry_time| expiry_time <= soon_ms);
     if is_large(source) || has_expiring_field {
         let kind = source.content.collection().map(|collection| collection.kind().name());
         if target["type"].as_str() != kind {

@@ -53,13 +53,13 @@ pub(crate) fn parse_line(line: &[u8]) -> anyhow::Result<CopiedKey> {
         (None, None) => bail!("`key` is missing"),
     };
     let left_ms = line.expires_in_ms.or(line.ttl_ms);
-    let deadline = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
+    let expiry_time = line.expires_at_ms.or(left_ms.map(|left_ms| wall_ms().saturating_add(left_ms)));
     let (value, content) = value(&line)?;
     let tags = Tags::of(line.tags.into_iter().map(Bytes::from).collect::<Vec<_>>())?;
     if !tags.is_empty() && matches!(content, Content::Collection(_)) {
         bail!("only strings can have `tags`");
     }
-    entry(&key, value, content.tagged(tags), deadline)
+    entry(&key, value, content.tagged(tags), expiry_time)
 }
 
 fn value(line: &Line<'_>) -> anyhow::Result<(Bytes, Content)> {

@@ -56,13 +56,13 @@ pub(crate) async fn for_each_item(
 /// # Errors
 /// The key is longer than the limit.
 pub(crate) fn convert_key(dumped: RdbKey) -> anyhow::Result<Option<CopiedKey>> {
-    let RdbKey { key, value, deadline_ms, .. } = dumped;
+    let RdbKey { key, value, expiry_time_ms, .. } = dumped;
     let Some(value) = value.without_expired_fields(wall_ms()) else { return Ok(None) };
     let (value, content) = match value {
         RdbValue::String(value) => (value, Content::Octets),
         RdbValue::Collection(collection) => (Bytes::new(), Content::Collection(collection)),
     };
-    entry(&key, value, content, deadline_ms).map(Some)
+    entry(&key, value, content, expiry_time_ms).map(Some)
 }
 
 /// Builds an imported key, with the current time as its creation time.
@@ -70,12 +70,13 @@ pub(crate) fn entry(
     key: &[u8],
     value: Bytes,
     content: Content,
-    deadline: Option<u64>,
+    expiry_time: Option<u64>,
 ) -> anyhow::Result<CopiedKey> {
     let key = Key::new(DEFAULT_NAMESPACE, key).map_err(|_| anyhow!(describe_overlong(key)))?;
     let len = value.len() as u64;
     let now_ms = wall_ms();
-    let entry = Entry { value, len, content, version: 0, deadline, created_ms: now_ms, modified_ms: now_ms };
+    let entry =
+        Entry { value, len, content, version: 0, expiry_time, created_ms: now_ms, modified_ms: now_ms };
     Ok(CopiedKey { key, entry: Some(entry), is_lock: false })
 }
 
@@ -191,16 +192,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn deadlines_of_keys_and_fields_are_read() {
+    async fn expiry_times_of_keys_and_fields_are_read() {
         let dir = Path::new(DIR);
-        let mut deadlines = 0;
+        let mut expiry_times = 0;
         let mut fields = 0;
         for name in ["expiration.rdb", "hash_as_listpack_with_hfe.rdb", "valkey_hash2_with_hfe.rdb"] {
             for_each_item(&dir.join(name), &Counter::default(), async |item| {
                 if let RdbItem::Key(dumped) = item {
-                    deadlines += usize::from(dumped.deadline_ms.is_some());
+                    expiry_times += usize::from(dumped.expiry_time_ms.is_some());
                     if let RdbValue::Collection(Collection::Hash(hash)) = &dumped.value {
-                        fields += hash.iter().filter(|(field, _)| hash.deadline(field).is_some()).count();
+                        fields += hash.iter().filter(|(field, _)| hash.expiry_time(field).is_some()).count();
                     }
                 }
                 Ok(())
@@ -208,21 +209,21 @@ mod tests {
             .await
             .unwrap();
         }
-        assert_eq!((deadlines > 0, fields), (true, 4));
+        assert_eq!((expiry_times > 0, fields), (true, 4));
     }
 
     #[test]
-    fn expired_fields_are_dropped_and_the_others_keep_their_deadlines() {
+    fn expired_fields_are_dropped_and_the_others_keep_their_expiry_times() {
         let mut hash = quorate_state::collection::Hash::default();
         let later_ms = wall_ms() + 3_600_000;
-        for (field, deadline_ms) in [("gone", 1), ("later", later_ms)] {
+        for (field, expiry_time_ms) in [("gone", 1), ("later", later_ms)] {
             hash.insert(field.as_bytes(), b"v");
-            hash.set_deadline(field.as_bytes(), deadline_ms);
+            hash.set_expiry_time(field.as_bytes(), expiry_time_ms);
         }
         let value = RdbValue::Collection(Collection::Hash(hash));
-        let dumped = RdbKey { database: 0, key: "h".into(), value, deadline_ms: None };
+        let dumped = RdbKey { database: 0, key: "h".into(), value, expiry_time_ms: None };
         let entry = convert_key(dumped).unwrap().unwrap().entry.unwrap();
         let Content::Collection(kept) = entry.content else { panic!("it is a hash") };
-        assert_eq!((entry.deadline, kept.len(), kept.field_deadline()), (None, 1, Some(later_ms)));
+        assert_eq!((entry.expiry_time, kept.len(), kept.field_expiry_time()), (None, 1, Some(later_ms)));
     }
 }

@@ -123,7 +123,7 @@ impl LiveSource {
         for &database in &databases {
             let _selected = replies.next();
             for (index, key) in keys.iter().enumerate() {
-                let (deadline_ms, payload) = match (replies.next(), replies.next()) {
+                let (expiry_time_ms, payload) = match (replies.next(), replies.next()) {
                     (Some(_), Some(RedisReply::Nil)) => continue,
                     (Some(RedisReply::Number(ttl_ms)), Some(RedisReply::Text(payload))) => {
                         (u64::try_from(ttl_ms).ok().map(|ttl_ms| now_ms.saturating_add(ttl_ms)), payload)
@@ -137,7 +137,7 @@ impl LiveSource {
                     continue;
                 }
 
-                match decode(database, key, &payload, deadline_ms) {
+                match decode(database, key, &payload, expiry_time_ms) {
                     Ok(None) => {}
                     Ok(Some(value)) => match checker.problem(namespace, &value, true).await? {
                         Some(problem) => checker.report(problem),
@@ -185,13 +185,13 @@ fn decode(
     database: u32,
     key: &Bytes,
     payload: &Bytes,
-    deadline_ms: Option<u64>,
+    expiry_time_ms: Option<u64>,
 ) -> anyhow::Result<Option<CopiedKey>> {
     let value = RdbValue::load_for_import(payload).map_err(|error| match error {
         DumpError::Unsupported(type_name) => anyhow!(describe_unsupported(key, database, &type_name)),
         error => anyhow!(describe(key, &error.to_string())),
     })?;
-    rdb::convert_key(RdbKey { database, key: key.clone(), value, deadline_ms })
+    rdb::convert_key(RdbKey { database, key: key.clone(), value, expiry_time_ms })
 }
 
 fn require_success(replies: &[RedisReply]) -> Result<(), Failure> {

@@ -138,10 +138,10 @@ impl KeySource<'_> {
                 }
                 SourceItem::Invalid(problem) => checker.report(problem),
                 SourceItem::Key(namespace, key) => {
-                    let deadline = key.entry.as_ref().and_then(|entry| entry.deadline);
+                    let expiry_time = key.entry.as_ref().and_then(|entry| entry.expiry_time);
                     if let Some(problem) = checker.problem(namespace, &key, self.is_dump()).await? {
                         checker.report(problem);
-                    } else if deadline.is_some_and(|deadline| deadline <= now_ms) {
+                    } else if expiry_time.is_some_and(|expiry_time| expiry_time <= now_ms) {
                         survey.expired += 1;
                     } else {
                         survey.keys += 1;
@@ -261,7 +261,7 @@ async fn each_of_dump(
 
         let Some(namespace) = mapping.namespace_of(dumped.database) else { return Ok(()) };
         if mapping.namespace.is_some() {
-            if dumped.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+            if dumped.expiry_time_ms.is_some_and(|expiry_time_ms| expiry_time_ms <= now_ms) {
                 // An expired key must not replace the key of that name from another database.
                 return Ok(());
             }

@@ -17,7 +17,7 @@ use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;
-const DEADLINE_BYTES: u64 = 16;
+const EXPIRY_TIME_BYTES: u64 = 16;
 /// The extra overhead of a value that is too large for a page, in bytes.
 const LARGE_EXTRA_BYTES: u64 = 64;
 const LARGE_BYTES: u64 = 512;
@@ -90,10 +90,10 @@ fn plan(args: &PlanArgs) -> ClusterPlan {
     let nodes = args.nodes;
     let replicas = args.replication_factor.min(args.nodes);
     let payload = args.key_bytes + args.value_bytes;
-    let deadline = if args.ttl { DEADLINE_BYTES } else { 0 };
+    let expiry_time = if args.ttl { EXPIRY_TIME_BYTES } else { 0 };
     let large = if args.value_bytes > LARGE_BYTES { LARGE_EXTRA_BYTES } else { 0 };
     let keys = (args.keys * replicas).div_ceil(nodes);
-    let entry_bytes = payload + ENTRY_EXTRA_BYTES + deadline + large;
+    let entry_bytes = payload + ENTRY_EXTRA_BYTES + expiry_time + large;
     let memory_bytes = node_memory(keys * entry_bytes);
     let network_bytes = (payload + MESSAGE_EXTRA_BYTES) * (args.writes * replicas + args.reads);
     let busy_us = args.writes * (WRITE_US[0] + WRITE_US[1] * replicas) + args.reads * READ_US;

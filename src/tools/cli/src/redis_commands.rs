@@ -22,25 +22,25 @@ pub(crate) fn shown_key(key: &[u8]) -> impl Display {
 /// Passes the commands that replace a key to `emit`. The entry must be decompressed, and its expiry
 /// times must be Unix times. Without `has_field_ttls`, the fields of a hash do not expire.
 pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
-    let deadline = entry.deadline.map(|deadline| deadline.to_string());
+    let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.to_string());
     // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with
     // field TTLs.
     if let Content::Collection(collection) = &entry.content
-        && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_deadline().is_some())
+        && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_expiry_time().is_some())
         && add_elements(key, collection, has_field_ttls, emit)
     {
-        if let Some(deadline) = deadline {
-            emit(&[b"PEXPIREAT", key, deadline.as_bytes()]);
+        if let Some(expiry_time) = expiry_time {
+            emit(&[b"PEXPIREAT", key, expiry_time.as_bytes()]);
         }
         return;
     }
-    match (entry.content, deadline) {
-        (Content::Collection(collection), deadline) => {
+    match (entry.content, expiry_time) {
+        (Content::Collection(collection), expiry_time) => {
             let dump = RdbValue::Collection(collection).dump();
-            let deadline = deadline.as_deref().unwrap_or("0");
-            emit(&[b"RESTORE", key, deadline.as_bytes(), &dump, b"REPLACE", b"ABSTTL"]);
+            let expiry_time = expiry_time.as_deref().unwrap_or("0");
+            emit(&[b"RESTORE", key, expiry_time.as_bytes(), &dump, b"REPLACE", b"ABSTTL"]);
         }
-        (_, Some(deadline)) => emit(&[b"SET", key, &entry.value, b"PXAT", deadline.as_bytes()]),
+        (_, Some(expiry_time)) => emit(&[b"SET", key, &entry.value, b"PXAT", expiry_time.as_bytes()]),
         (_, None) => emit(&[b"SET", key, &entry.value]),
     }
 }
@@ -59,8 +59,9 @@ fn add_elements(
         Collection::Hash(hash) => {
             add_batches(b"HSET", key, hash.iter().map(|(field, value)| [field, value]), emit);
             for (field, _) in hash.iter().filter(|_| has_field_ttls) {
-                if let Some(deadline) = hash.deadline(field).map(|deadline| deadline.to_string()) {
-                    emit(&[b"HPEXPIREAT", key, deadline.as_bytes(), b"FIELDS", b"1", field]);
+                if let Some(expiry_time) = hash.expiry_time(field).map(|expiry_time| expiry_time.to_string())
+                {
+                    emit(&[b"HPEXPIREAT", key, expiry_time.as_bytes(), b"FIELDS", b"1", field]);
                 }
             }
         }

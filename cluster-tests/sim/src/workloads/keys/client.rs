@@ -189,9 +189,9 @@ pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its d
 
 /// Checks that a read does not return a value whose expiry time is at or before the reported group time.
 fn expired_value_error(one: &OperationResult) -> Option<String> {
-    let deadline = one.deadline?;
+    let expiry_time = one.expiry_time?;
     let time_ms = one.time_ms?;
     let read = matches!(one.output, Some(Output::Read(Some(_))));
-    (read && deadline <= time_ms)
-        .then(|| format!("{EXPIRED_VALUE_RETURNED}: {deadline} at group time {time_ms}"))
+    (read && expiry_time <= time_ms)
+        .then(|| format!("{EXPIRED_VALUE_RETURNED}: {expiry_time} at group time {time_ms}"))
 }

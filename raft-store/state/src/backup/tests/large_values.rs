@@ -14,7 +14,7 @@ fn copied(name: &str, value: Value) -> CopiedKey {
         len: 0,
         content: Content::Octets,
         version: 1,
-        deadline: None,
+        expiry_time: None,
         created_ms: 0,
         modified_ms: 0,
     };

@@ -128,11 +128,11 @@ proptest! {
             let (Lookup::Hit(old), new) = (map.get(&key), restored.get(&key)) else { continue };
             let Lookup::Hit(new) = new else { return Err(TestCaseError::fail(format!("{key:?} is missing"))) };
             // The latest expiry time of all is the same at any time.
-            let left = |deadline: Option<u64>, now_ms: u64| deadline.map(|deadline| (deadline - now_ms).min(1 << 47));
+            let left = |expiry_time: Option<u64>, now_ms: u64| expiry_time.map(|expiry_time| (expiry_time - now_ms).min(1 << 47));
             let mut content = old.content.clone();
-            content.shift_field_deadlines(restored.time_ms() as i64 - map.time_ms() as i64);
+            content.shift_field_expiry_times(restored.time_ms() as i64 - map.time_ms() as i64);
             prop_assert_eq!((&new.value, &new.content, new.len), (&old.value, &content, old.len));
-            prop_assert_eq!(left(new.deadline, restored.time_ms()), left(old.deadline, map.time_ms()));
+            prop_assert_eq!(left(new.expiry_time, restored.time_ms()), left(old.expiry_time, map.time_ms()));
             prop_assert!(new.version > old.version);
         }
         prop_assert!(keys.len() as u64 >= restored.key_count());

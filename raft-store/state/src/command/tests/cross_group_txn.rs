@@ -96,7 +96,7 @@ fn locked_key_expires_only_after_unlock() {
     for _ in 0..5 {
         fixture.run(get(other()));
     }
-    assert_eq!((&fixture.entry().value[..], fixture.0.next_deadline()), (&b"brief"[..], None));
+    assert_eq!((&fixture.entry().value[..], fixture.0.next_expiry_time()), (&b"brief"[..], None));
     assert!(fixture.0.view().undecided_since(&k(), fixture.0.time_ms()).is_some(), "a reader waits");
     assert!(fixture.0.view().key_set_undecided_since(fixture.0.time_ms()).is_some(), "so does a count");
     fixture.run(finish(true));
@@ -395,7 +395,7 @@ fn lease_of_a_present_key_is_revoked_by_writes_only() {
 }
 
 #[test]
-fn nothing_reads_a_locked_key_after_its_deadline() {
+fn nothing_reads_a_locked_key_after_its_expiry_time() {
     let command = crate::collection::CollectionCommand::find(b"hsetex").unwrap();
     let arguments = ["50", "always", "field", "1"].map(Bytes::from).to_vec();
     let call = crate::collection::CollectionCall { command, arguments };

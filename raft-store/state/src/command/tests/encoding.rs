@@ -139,7 +139,7 @@ fn reply_encoding_is_stable() {
         len: 1,
         content: Content::Text,
         version: 1,
-        deadline: Some(2),
+        expiry_time: Some(2),
         created_ms: 3,
         modified_ms: 4,
     };

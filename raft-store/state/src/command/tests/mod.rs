@@ -103,12 +103,12 @@ fn mismatch(current: Option<u64>) -> Rejection {
 fn set_preserves_creation_time() {
     let mut fixture = Fixture::new();
     let first = fixture.written(set_full("one", Content::Text, Expiry::AfterMs(500), Condition::Absent));
-    assert_eq!(first, Written { version: 1, created: true, deadline: Some(1_510), value: None, len: 3 });
+    assert_eq!(first, Written { version: 1, created: true, expiry_time: Some(1_510), value: None, len: 3 });
     let second = fixture.written(set_full("2", Content::Json, Expiry::Keep, Condition::Version(1)));
-    assert_eq!(second, Written { version: 2, created: false, deadline: Some(1_510), value: None, len: 1 });
+    assert_eq!(second, Written { version: 2, created: false, expiry_time: Some(1_510), value: None, len: 1 });
     let entry = fixture.entry();
     assert_eq!((entry.created_ms, entry.modified_ms, entry.content), (1_010, 1_020, Content::Json));
-    assert_eq!(fixture.written(set("3")).deadline, None);
+    assert_eq!(fixture.written(set("3")).expiry_time, None);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn expired_key_is_absent_for_every_command() {
     assert!(fixture.written(set_full("6", Content::Json, Expiry::AfterMs(10), Condition::Absent)).created);
     let recreated = fixture.written(incr(1, Some(100)));
     assert_eq!(
-        (recreated.created, recreated.value.as_deref(), recreated.deadline),
+        (recreated.created, recreated.value.as_deref(), recreated.expiry_time),
         (true, Some(&b"101"[..]), None)
     );
     fixture.run(short_lived());
@@ -143,7 +143,7 @@ fn expired_key_is_absent_for_every_command() {
 fn zero_ttl_expires_immediately() {
     let mut fixture = Fixture::new();
     let written = fixture.written(set_full("v", Content::Octets, Expiry::AfterMs(0), Condition::None));
-    assert_eq!(written.deadline, Some(1_010));
+    assert_eq!(written.expiry_time, Some(1_010));
     assert_eq!(fixture.0.get(&k()), Lookup::Miss);
     assert_eq!(fixture.0.stats().keys, 0);
 }
@@ -161,7 +161,7 @@ fn versions_increase_across_delete() {
 }
 
 #[test]
-fn touch_and_persist_change_deadline_and_version_only() {
+fn touch_and_persist_change_expiry_time_and_version_only() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.rejected(touch(5, Condition::None)), Rejection::Missing);
     assert_eq!(fixture.rejected(touch(5, Condition::Version(1))), mismatch(None));
@@ -170,14 +170,14 @@ fn touch_and_persist_change_deadline_and_version_only() {
     fixture.run(set_full("value", Content::Text, Expiry::Never, Condition::None));
     let before = fixture.entry();
     let now = fixture.0.time_ms() + 10;
-    assert_eq!(fixture.written(touch(70, Condition::Version(1))).deadline, Some(now + 70));
-    assert_eq!(fixture.entry(), Entry { version: 2, deadline: Some(now + 70), ..before.clone() });
+    assert_eq!(fixture.written(touch(70, Condition::Version(1))).expiry_time, Some(now + 70));
+    assert_eq!(fixture.entry(), Entry { version: 2, expiry_time: Some(now + 70), ..before.clone() });
     assert_eq!(fixture.written(persist(Condition::None)).version, 3);
     assert_eq!(fixture.entry(), Entry { version: 3, ..before });
 }
 
 #[test]
-fn incr_adds_and_keeps_content_and_deadline() {
+fn incr_adds_and_keeps_content_and_expiry_time() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.rejected(incr(1, None)), Rejection::Missing);
     assert_eq!(fixture.written(incr(5, Some(-7))).value.as_deref(), Some(&b"-2"[..]));
@@ -186,8 +186,8 @@ fn incr_adds_and_keeps_content_and_deadline() {
     let written = fixture.written(incr(1, Some(0)));
     assert_eq!((written.value.as_deref(), written.len, written.created), (Some(&b"10"[..]), 2, false));
     let entry = fixture.entry();
-    assert_eq!((entry.content, entry.deadline), (Content::Text, written.deadline));
-    assert!(entry.deadline.is_some() && entry.modified_ms == fixture.0.time_ms());
+    assert_eq!((entry.content, entry.expiry_time), (Content::Text, written.expiry_time));
+    assert!(entry.expiry_time.is_some() && entry.modified_ms == fixture.0.time_ms());
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn incr_rejects_non_integers_and_overflow() {
 }
 
 #[test]
-fn append_joins_and_keeps_content_and_deadline() {
+fn append_joins_and_keeps_content_and_expiry_time() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.written(append(b"ab", Content::Text)).len, 2);
     fixture.run(touch(500, Condition::None));
@@ -210,7 +210,7 @@ fn append_joins_and_keeps_content_and_deadline() {
     assert_eq!((written.len, written.created), (4, false));
     let entry = fixture.entry();
     assert_eq!((&entry.value[..], &entry.content), (&b"abcd"[..], &Content::Text));
-    assert!(entry.deadline.is_some());
+    assert!(entry.expiry_time.is_some());
     fixture.run(append(b"\xff", Content::Text));
     assert_eq!(fixture.entry().content, Content::Octets, "invalid UTF-8 must not keep the text content type");
 }

@@ -4,7 +4,7 @@ use super::*;
 
 impl Fixture {
     /// Returns the expiry time that the next command, 10 ms later, sets for a TTL of `ms`.
-    fn deadline_in(&self, ms: u64) -> Option<u64> {
+    fn expiry_time_in(&self, ms: u64) -> Option<u64> {
         Some(self.0.time_ms() + 10 + ms)
     }
 
@@ -56,7 +56,7 @@ fn get_returns_only_visible_entries() {
 }
 
 #[test]
-fn expire_conditions_treat_no_deadline_as_latest() {
+fn expire_conditions_treat_no_expiry_time_as_latest() {
     use ExpireCondition::*;
     let mut fixture = Fixture::new();
     assert_eq!(fixture.rejected(expire(5, Always)), Rejection::Missing);
@@ -69,26 +69,26 @@ fn expire_conditions_treat_no_deadline_as_latest() {
         "nothing is later than never"
     );
     assert_eq!(fixture.rejected(expire(u64::MAX, Later)), Rejection::ConditionNotMet);
-    let deadline = fixture.deadline_in(500);
-    assert_eq!(fixture.written(expire(500, Sooner)).deadline, deadline);
-    assert_eq!(fixture.entry(), Entry { version: 2, deadline, ..before });
+    let expiry_time = fixture.expiry_time_in(500);
+    assert_eq!(fixture.written(expire(500, Sooner)).expiry_time, expiry_time);
+    assert_eq!(fixture.entry(), Entry { version: 2, expiry_time, ..before });
     assert_eq!(fixture.rejected(expire(600, WithoutDeadline)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(400, Later)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(600, Sooner)), Rejection::ConditionNotMet);
     for (ttl_ms, only) in [(600, Later), (300, Sooner), (200, WithDeadline), (900, Always)] {
-        let deadline = fixture.deadline_in(ttl_ms);
-        assert_eq!(fixture.written(expire(ttl_ms, only)).deadline, deadline, "{only:?}");
+        let expiry_time = fixture.expiry_time_in(ttl_ms);
+        assert_eq!(fixture.written(expire(ttl_ms, only)).expiry_time, expiry_time, "{only:?}");
     }
     fixture.run(persist(Condition::None));
-    let deadline = fixture.deadline_in(100);
-    assert_eq!(fixture.written(expire(100, WithoutDeadline)).deadline, deadline);
+    let expiry_time = fixture.expiry_time_in(100);
+    assert_eq!(fixture.written(expire(100, WithoutDeadline)).expiry_time, expiry_time);
     assert_eq!(
         fixture.rejected(expire(90, Later)),
         Rejection::ConditionNotMet,
         "an equal deadline is not later"
     );
     assert_eq!(fixture.rejected(expire(80, Sooner)), Rejection::ConditionNotMet, "nor sooner");
-    assert_eq!(fixture.entry().deadline, deadline);
+    assert_eq!(fixture.entry().expiry_time, expiry_time);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn expire_with_zero_ttl_deletes() {
 }
 
 #[test]
-fn set_range_pads_with_zeros_and_keeps_the_deadline() {
+fn set_range_pads_with_zeros_and_keeps_the_expiry_time() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.run(set_range(9, b"")), Reply::Length(0));
     assert_eq!(fixture.0.get(&k()), Lookup::Miss);
@@ -114,8 +114,8 @@ fn set_range_pads_with_zeros_and_keeps_the_deadline() {
     assert_eq!(fixture.written(set_range(1, b"xyz")).len, 5, "later bytes are preserved");
     let entry = fixture.entry();
     assert_eq!(
-        (&entry.value[..], entry.deadline, entry.created_ms),
-        (&b"\0xyzb"[..], before.deadline, before.created_ms)
+        (&entry.value[..], entry.expiry_time, entry.created_ms),
+        (&b"\0xyzb"[..], before.expiry_time, before.created_ms)
     );
     assert!(entry.modified_ms > before.modified_ms && entry.version > before.version);
     assert_eq!(fixture.run(set_range(1 << 50, b"")), Reply::Length(5));
@@ -177,7 +177,7 @@ fn set_bit_counts_from_most_significant_bit() {
 }
 
 #[test]
-fn incr_float_adds_and_keeps_content_and_deadline() {
+fn incr_float_adds_and_keeps_content_and_expiry_time() {
     let mut fixture = Fixture::new();
     let first = fixture.written(incr_float("1.50"));
     assert_eq!((first.value.as_deref(), first.len, first.created), (Some(&b"1.5"[..]), 3, true));
@@ -186,7 +186,7 @@ fn incr_float_adds_and_keeps_content_and_deadline() {
     let before = fixture.entry();
     assert_eq!(fixture.written(incr_float("200")).value.as_deref(), Some(&b"3200"[..]));
     let entry = fixture.entry();
-    assert_eq!((entry.content, entry.deadline), (Content::Text, before.deadline));
+    assert_eq!((entry.content, entry.expiry_time), (Content::Text, before.expiry_time));
     assert_eq!((&entry.value[..], entry.version), (&b"3200"[..], before.version + 1));
     assert_eq!(fixture.rejected(incr_float(" 1")), Rejection::NotAFloat);
     assert_eq!(fixture.rejected(incr_float("+inf")), Rejection::Overflow);
@@ -204,14 +204,15 @@ fn rename_preserves_entry_but_bumps_version() {
     fixture.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
     let before = fixture.entry();
     let there = fixture.written(rename(k(), other(), true));
-    let expected = Written { version: 2, created: true, deadline: before.deadline, value: None, len: 1 };
+    let expected =
+        Written { version: 2, created: true, expiry_time: before.expiry_time, value: None, len: 1 };
     assert_eq!((there, fixture.0.get(&k())), (expected, Lookup::Miss));
     let moved = Entry { version: 2, modified_ms: fixture.0.time_ms(), ..before.clone() };
     assert_eq!(fixture.at(&other()), Some(moved));
     let back = fixture.written(rename(other(), k(), true));
     assert!(back.version > before.version, "a key that is renamed back gets a new version");
     let stats = fixture.0.stats();
-    assert_eq!((stats.keys, stats.expired_total, fixture.0.next_deadline()), (1, 0, before.deadline));
+    assert_eq!((stats.keys, stats.expired_total, fixture.0.next_expiry_time()), (1, 0, before.expiry_time));
 }
 
 #[test]
@@ -253,7 +254,7 @@ fn expired_destination_counts_as_absent() {
 }
 
 #[test]
-fn copy_writes_value_content_and_deadline() {
+fn copy_writes_value_content_and_expiry_time() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.rejected(copy(k(), other(), true)), Rejection::Missing);
     fixture.run(set_full("v", Content::Text, Expiry::AfterMs(500), Condition::None));
@@ -267,5 +268,5 @@ fn copy_writes_value_content_and_deadline() {
     fixture.run(set("w"));
     assert!(!fixture.written(copy(k(), other(), true)).created);
     let replaced = fixture.at(&other()).unwrap();
-    assert_eq!((&replaced.value[..], replaced.deadline, replaced.created_ms), (&b"w"[..], None, now));
+    assert_eq!((&replaced.value[..], replaced.expiry_time, replaced.created_ms), (&b"w"[..], None, now));
 }

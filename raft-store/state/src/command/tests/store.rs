@@ -55,7 +55,7 @@ fn store_cost_follows_the_members_visited() {
 }
 
 #[test]
-fn store_replaces_any_value_and_its_deadline() {
+fn store_replaces_any_value_and_its_expiry_time() {
     let mut fixture = Fixture::new();
     fixture.run(zadd("z", 2));
     fixture.run(set_full("v", Content::Octets, Expiry::AfterMs(10_000), Condition::None));
@@ -63,7 +63,7 @@ fn store_replaces_any_value_and_its_deadline() {
     assert_eq!(fixture.rejected(store(StoreQuery::Sets(SetOperation::Union), &["z"])), Rejection::WrongType);
     fixture.0.events().enable(true);
     assert_eq!(fixture.run(combined(SetOperation::Union, &["z", "absent"])), count(2));
-    assert_eq!(fixture.entry().deadline, None);
+    assert_eq!(fixture.entry().expiry_time, None);
     assert_eq!(fixture.run(combined(SetOperation::Difference, &["k", "z"])), count(0));
     assert_eq!(fixture.0.get(&k()), Lookup::Miss);
     let events: Vec<_> = fixture.0.events().take().into_iter().map(|event| event.name).collect();

@@ -16,12 +16,12 @@ fn set_field(offset: u32, bits: u8, number: i64) -> Command {
 }
 
 #[test]
-fn pf_add_keeps_the_deadline_and_writes_only_if_a_register_changes() {
+fn pf_add_keeps_the_expiry_time_and_writes_only_if_a_register_changes() {
     let mut fixture = Fixture::new();
     assert!(fixture.written(pf_add(&[])).created);
-    let deadline = fixture.written(touch(5_000, Condition::None)).deadline;
+    let expiry_time = fixture.written(touch(5_000, Condition::None)).expiry_time;
     let written = fixture.written(pf_add(&["a", "b"]));
-    assert_eq!(written.deadline, deadline);
+    assert_eq!(written.expiry_time, expiry_time);
     assert_eq!(fixture.run(pf_add(&["b", "a"])), Reply::Length(written.len));
     assert_eq!(fixture.entry().version, written.version);
 }

@@ -18,7 +18,7 @@ impl Fixture {
     /// Returns the key's remaining TTL after a command.
     fn ttl_ms_after(&mut self, command: Command) -> Option<u64> {
         self.run(command);
-        self.entry().deadline.map(|deadline| deadline - self.0.time_ms())
+        self.entry().expiry_time.map(|expiry_time| expiry_time - self.0.time_ms())
     }
 }
 
@@ -99,7 +99,7 @@ fn scratch_map_ttl_has_no_jitter_and_survives_commit() {
     let mut scratch = DryRun::new(7, fixture.0.keyspace().ttl_policies());
     scratch.add(&k(), None, 0);
     scratch.run(&set_for(Expiry::Default));
-    assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().deadline, Some(1_007));
+    assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().expiry_time, Some(1_007));
     let [command] = &scratch.commands()[..] else { panic!("one key has changed") };
     assert_eq!(fixture.ttl_ms_after(command.clone()), Some(1_000));
     scratch.run(&persist(Condition::None));

@@ -15,8 +15,8 @@ enum Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let any_item = || {
-        let deadline = prop_oneof![9 => 0..40u64, 1 => Just(DEADLINE_MS_MAX)];
-        (deadline, prop_oneof![0..3u16, Just(SLOTS - 1)], 0..3u32)
+        let expiry_time = prop_oneof![9 => 0..40u64, 1 => Just(EXPIRY_TIME_MS_MAX)];
+        (expiry_time, prop_oneof![0..3u16, Just(SLOTS - 1)], 0..3u32)
             .prop_map(|(d, s, h)| ExpiryItem::new(d, s, h))
     };
     let step = prop_oneof![
@@ -48,7 +48,7 @@ proptest! {
                     }
                 }
                 Step::TakeExpired(now_ms, max) => {
-                    let expired = model.iter().take_while(|expired| expired.deadline_ms() <= now_ms).count();
+                    let expired = model.iter().take_while(|expired| expired.expiry_time_ms() <= now_ms).count();
                     prop_assert_eq!(index.count_expired(now_ms), expired);
                     let expected: Vec<ExpiryItem> = model.drain(..expired.min(max)).collect();
                     prop_assert_eq!(index.take_expired(now_ms, max), expected);
@@ -61,7 +61,7 @@ proptest! {
             model.sort();
             prop_assert_eq!(index.validate(), Ok(()));
             prop_assert!(index.iter().eq(model.iter().copied()));
-            prop_assert_eq!(index.next_deadline(), model.first().map(|item| item.deadline_ms()));
+            prop_assert_eq!(index.next_expiry_time(), model.first().map(|item| item.expiry_time_ms()));
         }
         model.sort_by_key(|item| (item.slot(), item.hash()));
         let rebuilt = ExpiryIndex::from_items(model);
@@ -72,14 +72,17 @@ proptest! {
 
 #[test]
 fn item_fields_round_trip() {
-    let item = ExpiryItem::new(DEADLINE_MS_MAX, SLOTS - 1, u32::MAX - 1);
-    assert_eq!((item.deadline_ms(), item.slot(), item.hash()), (DEADLINE_MS_MAX, SLOTS - 1, u32::MAX - 1));
+    let item = ExpiryItem::new(EXPIRY_TIME_MS_MAX, SLOTS - 1, u32::MAX - 1);
+    assert_eq!(
+        (item.expiry_time_ms(), item.slot(), item.hash()),
+        (EXPIRY_TIME_MS_MAX, SLOTS - 1, u32::MAX - 1)
+    );
     assert!(ExpiryItem::new(1, 0, 0) > ExpiryItem::new(0, SLOTS - 1, u32::MAX));
     assert_eq!(size_of::<ExpiryItem>(), 12);
 }
 
 #[test]
-fn ascending_deadlines_fill_runs() {
+fn ascending_expiry_times_fill_runs() {
     let mut index = ExpiryIndex::default();
     for n in 0..10_000 {
         index.insert(ExpiryItem::new(n, 0, 0));

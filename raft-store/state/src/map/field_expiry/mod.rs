@@ -34,12 +34,12 @@ pub(super) struct FieldIndex {
 impl FieldIndex {
     pub(super) fn of(slots: &Slots, owned: &SlotSet) -> Self {
         let mut index = Self::default();
-        if !slots.usage().has_field_deadlines() {
+        if !slots.usage().has_field_expiry_times() {
             return index;
         }
-        for (slot, table) in slots.tables().filter(|(_, table)| table.usage().has_field_deadlines()) {
+        for (slot, table) in slots.tables().filter(|(_, table)| table.usage().has_field_expiry_times()) {
             for found in table.iter() {
-                index.change(found.record.key, owned.contains(slot), None, found.record.field_deadline);
+                index.change(found.record.key, owned.contains(slot), None, found.record.field_expiry_time);
             }
         }
         index
@@ -57,10 +57,10 @@ impl FieldIndex {
         }
         let hashes = if is_owned { &mut self.owned } else { &mut self.unowned };
         let key = key.to_key();
-        if let Some(deadline) = before {
-            hashes.remove(&(deadline, key.clone()));
+        if let Some(expiry_time) = before {
+            hashes.remove(&(expiry_time, key.clone()));
         }
-        hashes.extend(after.map(|deadline| (deadline, key)));
+        hashes.extend(after.map(|expiry_time| (expiry_time, key)));
     }
 
     /// Follows a change of the slots that the group owns.
@@ -84,12 +84,12 @@ impl FieldIndex {
         self.unowned.retain(|(_, key)| !slots.contains(key.slot()));
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.owned.first().map(|(deadline, _)| *deadline)
+    pub(super) fn next_expiry_time(&self) -> Option<u64> {
+        self.owned.first().map(|(expiry_time, _)| *expiry_time)
     }
 
     fn first_due(&self, now_ms: u64) -> Option<&Key> {
-        self.owned.first().filter(|(deadline, _)| *deadline <= now_ms).map(|(_, key)| key)
+        self.owned.first().filter(|(expiry_time, _)| *expiry_time <= now_ms).map(|(_, key)| key)
     }
 }
 
@@ -101,9 +101,9 @@ impl KeyView<'_> {
         // This saves the lookup unless some field in the group is due.
         self.keyspace.field_index().first_due(now_ms)?;
         let at = KeyLocation::from(key);
-        let deadline = self.keyspace.find(at)?.record.field_deadline?;
-        (deadline <= now_ms && self.keyspace.owns(at.slot) && self.txns.key_lock(at).is_none())
-            .then_some(deadline)
+        let expiry_time = self.keyspace.find(at)?.record.field_expiry_time?;
+        (expiry_time <= now_ms && self.keyspace.owns(at.slot) && self.txns.key_lock(at).is_none())
+            .then_some(expiry_time)
     }
 }
 

@@ -34,12 +34,12 @@ fn entry(map: &TtlMap, name: &str) -> Entry {
 }
 
 /// Returns a hash with one field that never expires, and `count` that do.
-fn expiring(count: usize, deadline_ms: u64) -> Collection {
+fn expiring(count: usize, expiry_time_ms: u64) -> Collection {
     let mut hash = Hash::default();
     hash.insert(b"kept", b"v");
     for number in 0..count {
         hash.insert(number.to_string().as_bytes(), b"v");
-        hash.set_deadline(number.to_string().as_bytes(), deadline_ms);
+        hash.set_expiry_time(number.to_string().as_bytes(), expiry_time_ms);
     }
     Collection::Hash(hash)
 }
@@ -51,7 +51,7 @@ fn set(name: &str, collection: Collection) -> Command {
 }
 
 #[test]
-fn hash_without_field_deadlines_has_no_overhead() {
+fn hash_without_field_expiry_times_has_no_overhead() {
     // The largest variant determines the size of a collection.
     assert!(size_of::<Hash>() < size_of::<SortedSet>());
     let mut map = TtlMap::owning_all();
@@ -74,7 +74,7 @@ fn expiry_of_fields_emits_events_and_removes_an_empty_hash() {
     apply(&mut map, 120, &[]);
     let names: Vec<_> = map.events().take().into_iter().map(|event| event.name).collect();
     assert_eq!(names, ["new", "hset", "hexpire", "hexpire", "hexpired", "hexpired", "del"]);
-    assert_eq!((map.get(&key("h")), map.next_deadline()), (Lookup::Miss, None));
+    assert_eq!((map.get(&key("h")), map.next_expiry_time()), (Lookup::Miss, None));
 }
 
 #[test]
@@ -105,26 +105,26 @@ fn command_is_retried_if_its_hash_has_too_many_due_fields() {
     let commands = [on("h", "hset f v")];
     assert_eq!(apply(&mut map, 110, &commands), [Reply::Rejected(Rejection::Locked)]);
     assert_eq!(apply(&mut map, 110, &commands), [Reply::Collection(CollectionReply::Int(1).encode())]);
-    assert_eq!(map.next_deadline(), None);
+    assert_eq!(map.next_expiry_time(), None);
 }
 
 #[test]
-fn field_deadlines_survive_chunks() {
+fn field_expiry_times_survive_chunks() {
     for count in [3, 200] {
         let mut collection = expiring(count, 500);
-        collection.shift_field_deadlines(-20);
+        collection.shift_field_expiry_times(-20);
         let mut assembler = ValueAssembler::new();
         for chunk in ValueWriter::new(Value::from(collection.clone()), 100) {
             assembler.push(&chunk).unwrap();
         }
         let content = assembler.finish().unwrap().content;
-        assert_eq!(content.field_deadline(), Some(480));
+        assert_eq!(content.field_expiry_time(), Some(480));
         assert_eq!(content, Content::Collection(collection));
     }
 }
 
 #[test]
-fn field_deadlines_are_converted_between_clocks() {
+fn field_expiry_times_are_converted_between_clocks() {
     let mut source = TtlMap::owning_all();
     apply(&mut source, 100, &[on("h", "hsetex 50 always f v")]);
 
@@ -132,7 +132,7 @@ fn field_deadlines_are_converted_between_clocks() {
     let import = Command::Import(Import { replaces: true, keys: vec![copied] });
     let mut target = TtlMap::owning_all();
     target.apply(&packed(7_000, 1_100, &[import])).unwrap();
-    assert_eq!((target.validate(), target.next_deadline()), (Ok(()), Some(7_050)));
+    assert_eq!((target.validate(), target.next_expiry_time()), (Ok(()), Some(7_050)));
 
     let mut scratch = DryRun::new(9_000, &TtlPolicies::new());
     scratch.add(&key("h"), Some(entry(&source, "h")), 110);
@@ -141,7 +141,7 @@ fn field_deadlines_are_converted_between_clocks() {
     assert_eq!(scratch.commands(), [on("h", "hset g v")], "writing the result would move the deadline");
     scratch.run(&Command::Rename(Rename { from: key("h"), to: key("other"), if_absent: false }));
     apply(&mut target, 7_001, &scratch.commands());
-    assert_eq!(entry(&target, "other").content.field_deadline(), Some(7_041));
+    assert_eq!(entry(&target, "other").content.field_expiry_time(), Some(7_041));
 }
 
 /// `RESTORE` with a TTL and without `REPLACE` is such a write.
@@ -156,5 +156,5 @@ fn dry_run_commits_the_field_ttls_of_a_hash_that_is_written_like_a_lock() {
     scratch.run(&Command::Set(Set { key: key("h"), value, content, expiry, condition }));
     let mut map = TtlMap::owning_all();
     apply(&mut map, 100, &scratch.commands());
-    assert_eq!(entry(&map, "h").content.field_deadline(), Some(150));
+    assert_eq!(entry(&map, "h").content.field_expiry_time(), Some(150));
 }

@@ -23,7 +23,7 @@ use bytes::BytesMut;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{
-    BATCH_COMMANDS_MAX, DEADLINE_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING,
+    BATCH_COMMANDS_MAX, EXPIRY_TIME_MS_MAX, STAGED_SLOTS_TTL_MS, VALUE_BYTES_CEILING,
 };
 use quorate_primitives::mutant;
 
@@ -70,11 +70,11 @@ impl CopiedKey {
     pub fn shifted(mut self, by_ms: i64) -> Self {
         if let Some(entry) = &mut self.entry {
             let times =
-                [&mut entry.created_ms, &mut entry.modified_ms].into_iter().chain(&mut entry.deadline);
+                [&mut entry.created_ms, &mut entry.modified_ms].into_iter().chain(&mut entry.expiry_time);
             for time_ms in times {
                 *time_ms = time_ms.saturating_add_signed(by_ms);
             }
-            entry.content.shift_field_deadlines(by_ms);
+            entry.content.shift_field_expiry_times(by_ms);
         }
         self
     }
@@ -260,14 +260,15 @@ fn stage_key(keyspace: &mut Keyspace, load: &mut BulkLoad, at: KeyLocation<'_>, 
     };
     let now_ms = keyspace.time_ms();
     let modified_ms = entry.modified_ms.min(now_ms);
-    let deadline = entry.deadline.map(|deadline| deadline.min(DEADLINE_MS_MAX));
-    let restart =
-        |deadline| if mutant!(MigrationResetsTtl) { now_ms + deadline - modified_ms } else { deadline };
+    let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.min(EXPIRY_TIME_MS_MAX));
+    let restart = |expiry_time| {
+        if mutant!(MigrationResetsTtl) { now_ms + expiry_time - modified_ms } else { expiry_time }
+    };
     let created_ms = entry.created_ms.min(modified_ms);
-    let is_lock = copied.is_lock && deadline.is_some();
+    let is_lock = copied.is_lock && expiry_time.is_some();
     let version = if mutant!(VersionsGoBack) { keyspace.next_version() } else { entry.version };
     keyspace.raise_version(version);
-    let stamp = Stamp { version, deadline: deadline.map(restart), created_ms, modified_ms, is_lock };
+    let stamp = Stamp { version, expiry_time: expiry_time.map(restart), created_ms, modified_ms, is_lock };
     load.put(keyspace, at, &stamp, entry, false);
 }
 

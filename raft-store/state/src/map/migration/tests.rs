@@ -98,7 +98,7 @@ fn entry(map: &TtlMap, name: &str) -> Option<Entry> {
 }
 
 #[test]
-fn migration_preserves_keys_versions_and_deadlines() {
+fn migration_preserves_keys_versions_and_expiry_times() {
     let (mut from, mut to) = start_migration();
     apply(&mut from, 110, set("changed", Expiry::AfterMs(700), Condition::None));
     apply(&mut from, 110, delete("deleted"));
@@ -118,10 +118,10 @@ fn migration_preserves_keys_versions_and_deadlines() {
         "a migration commits at most once"
     );
     apply(&mut from, 130, Command::Finish(Finish { id: ID, commits: true }));
-    assert_eq!((from.stats().keys, from.next_deadline(), from.has_txns()), (0, None, false));
+    assert_eq!((from.stats().keys, from.next_expiry_time(), from.has_txns()), (0, None, false));
 
     let shifted = |entry: Entry| Entry {
-        deadline: entry.deadline.map(|deadline| deadline + AHEAD_MS),
+        expiry_time: entry.expiry_time.map(|expiry_time| expiry_time + AHEAD_MS),
         created_ms: entry.created_ms + AHEAD_MS,
         modified_ms: entry.modified_ms + AHEAD_MS,
         ..entry

@@ -87,12 +87,12 @@ impl Model {
         let reply = CollectionReply::count(result.len());
 
         if !result.is_empty() {
-            let deadline = self.default_deadline(&c.to);
+            let expiry_time = self.default_expiry_time(&c.to);
             let modified_ms = self.time_ms;
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
             let value = Bytes::new();
             let content = Content::Collection(result);
-            let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
+            let entry = Entry { value, len: 0, content, version: 0, expiry_time, created_ms, modified_ms };
             self.store(&c.to, entry, None)?;
         } else if old.is_some() {
             self.remove(&c.to);
@@ -117,12 +117,13 @@ impl Model {
             self.remove(&c.key);
             self.version += 1;
         } else if !after.is_empty() && !after.is_unchanged_since(&before.fingerprint()) {
-            let deadline = old.as_ref().map_or_else(|| self.default_deadline(&c.key), |old| old.deadline);
+            let expiry_time =
+                old.as_ref().map_or_else(|| self.default_expiry_time(&c.key), |old| old.expiry_time);
             let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
             let value = Bytes::new();
             let content = Content::Collection(after);
             let modified_ms = self.time_ms;
-            let entry = Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms };
+            let entry = Entry { value, len: 0, content, version: 0, expiry_time, created_ms, modified_ms };
             self.store(&c.key, entry, None)?;
         }
         Ok(Reply::Collection(reply.encode()))

@@ -4,24 +4,24 @@ use super::*;
 use crate::collection::Collection;
 
 /// Returns the fields of an entry that have an expiry time, the earliest first.
-pub(super) fn field_deadlines(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
+pub(super) fn field_expiry_times(entry: &Entry) -> Vec<(u64, Vec<u8>)> {
     let Content::Collection(Collection::Hash(hash)) = &entry.content else { return Vec::new() };
     let mut all: Vec<_> =
-        hash.iter().filter_map(|(field, _)| Some((hash.deadline(field)?, field.to_vec()))).collect();
+        hash.iter().filter_map(|(field, _)| Some((hash.expiry_time(field)?, field.to_vec()))).collect();
     all.sort();
     all
 }
 
 impl Model {
     /// Returns the earliest field expiry time of a key, unless its fields cannot expire now.
-    pub(super) fn field_deadline(&self, key: &Key) -> Option<u64> {
-        let (deadline, _) = field_deadlines(self.entries.get(key)?).into_iter().next()?;
-        (self.owned.contains(key.slot()) && !self.is_locked(key)).then_some(deadline)
+    pub(super) fn field_expiry_time(&self, key: &Key) -> Option<u64> {
+        let (expiry_time, _) = field_expiry_times(self.entries.get(key)?).into_iter().next()?;
+        (self.owned.contains(key.slot()) && !self.is_locked(key)).then_some(expiry_time)
     }
 
     pub(super) fn expire_all_fields(&mut self) {
         let mut hashes: Vec<(u64, Key)> =
-            self.entries.keys().filter_map(|key| Some((self.field_deadline(key)?, key.clone()))).collect();
+            self.entries.keys().filter_map(|key| Some((self.field_expiry_time(key)?, key.clone()))).collect();
         hashes.sort();
         for (_, key) in hashes {
             self.expire_fields(&key);
@@ -29,17 +29,17 @@ impl Model {
     }
 
     pub(super) fn expire_fields(&mut self, key: &Key) {
-        if self.field_deadline(key).is_none_or(|deadline| deadline > self.time_ms) {
+        if self.field_expiry_time(key).is_none_or(|expiry_time| expiry_time > self.time_ms) {
             return;
         }
         let mut entry = self.entries[key].clone();
         if self.is_invalidated(key, &entry) {
             return self.remove(key);
         }
-        let deadlines = field_deadlines(&entry);
+        let expiry_times = field_expiry_times(&entry);
         let is_expired = self.is_expired(&entry);
         let Content::Collection(Collection::Hash(hash)) = &mut entry.content else { return };
-        for (_, field) in deadlines.iter().filter(|(deadline, _)| *deadline <= self.time_ms) {
+        for (_, field) in expiry_times.iter().filter(|(expiry_time, _)| *expiry_time <= self.time_ms) {
             hash.remove(field);
         }
         if is_expired || hash.is_empty() {

@@ -31,7 +31,7 @@ impl Model {
             let entry = copied.entry.clone().map(|entry| {
                 let modified_ms = to_group_time(entry.modified_ms).min(self.time_ms);
                 let created_ms = to_group_time(entry.created_ms).min(modified_ms);
-                Entry { deadline: entry.deadline.map(to_group_time), created_ms, modified_ms, ..entry }
+                Entry { expiry_time: entry.expiry_time.map(to_group_time), created_ms, modified_ms, ..entry }
             });
             match entry.filter(|entry| !self.is_expired(entry)) {
                 Some(entry) => {

@@ -81,7 +81,7 @@ impl Model {
             len: 0,
             content: Content::Octets,
             version: 0,
-            deadline: Some(self.after(request.ttl_ms)),
+            expiry_time: Some(self.after(request.ttl_ms)),
             created_ms: self.time_ms,
             modified_ms: self.time_ms,
         };

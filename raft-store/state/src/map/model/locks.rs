@@ -24,14 +24,14 @@ impl Model {
                 len: 0,
                 content: Content::Json,
                 version: 0,
-                deadline: None,
+                expiry_time: None,
                 created_ms: self.time_ms,
                 modified_ms: self.time_ms,
             },
         };
 
         let value = entry.value.clone();
-        self.store(&c.key, Entry { deadline: Some(self.after(c.ttl_ms)), ..entry }, Some(value))
+        self.store(&c.key, Entry { expiry_time: Some(self.after(c.ttl_ms)), ..entry }, Some(value))
     }
 
     pub(super) fn release_lock(&mut self, c: &ReleaseLock) -> Result<Reply, Rejection> {
@@ -44,9 +44,9 @@ impl Model {
     }
 
     /// Returns the expiry time of the lock under a key, if `new` is that same lock.
-    pub(super) fn granted_deadline(&self, key: &Key, new: &Entry) -> Option<u64> {
+    pub(super) fn granted_expiry_time(&self, key: &Key, new: &Entry) -> Option<u64> {
         let old = self.entries.get(key).filter(|_| key.user_key().starts_with(b"lock:"))?;
-        if lock_in(old).ok()? == lock_in(new).ok()? { old.deadline } else { None }
+        if lock_in(old).ok()? == lock_in(new).ok()? { old.expiry_time } else { None }
     }
 }
 

@@ -115,9 +115,9 @@ impl Model {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
+    pub(super) fn next_expiry_time(&self) -> Option<u64> {
         let unlocked = self.entries.iter().filter(|(key, _)| !self.is_locked(key));
-        unlocked.flat_map(|(key, entry)| [entry.deadline, self.field_deadline(key)]).flatten().min()
+        unlocked.flat_map(|(key, entry)| [entry.expiry_time, self.field_expiry_time(key)]).flatten().min()
     }
 
     pub(super) fn stats(&self) -> MapStats {
@@ -139,7 +139,7 @@ impl Model {
     }
 
     fn is_expired(&self, entry: &Entry) -> bool {
-        entry.deadline.is_some_and(|deadline| deadline <= self.time_ms)
+        entry.expiry_time.is_some_and(|expiry_time| expiry_time <= self.time_ms)
     }
 
     fn visible(&self, key: &Key) -> Option<&Entry> {
@@ -150,7 +150,7 @@ impl Model {
     fn remove_expired(&mut self, commands: usize) {
         let mut expired: Vec<(u64, u16, u32, Key)> = (self.entries.iter())
             .filter(|(key, entry)| self.is_expired(entry) && !self.is_locked(key))
-            .map(|(key, entry)| (entry.deadline.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
+            .map(|(key, entry)| (entry.expiry_time.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
             .collect();
         expired.sort();
         let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
@@ -204,8 +204,8 @@ impl Model {
                 self.compare_value(&c.key, Condition::None, &c.only)?;
                 self.delete(&Delete { key: c.key.clone(), condition: Condition::None })
             }
-            Command::Touch(c) => self.deadline(&c.key, c.condition, Some(self.after(c.ttl_ms))),
-            Command::Persist(c) => self.deadline(&c.key, c.condition, None),
+            Command::Touch(c) => self.expiry_time(&c.key, c.condition, Some(self.after(c.ttl_ms))),
+            Command::Persist(c) => self.expiry_time(&c.key, c.condition, None),
             Command::Incr(c) => self.incr(c),
             Command::Append(c) => self.append(c),
             Command::AssignSlots(c) => {
@@ -365,12 +365,12 @@ impl Model {
         entry.len = decompressed(entry.clone()).uncompressed_bytes() as u64;
         entry.version = self.version;
         if let Some(max_ms) = self.ttl_policies.get(&key.namespace()).and_then(|policy| policy.max_ms) {
-            let latest = self.after(max_ms).max(self.granted_deadline(key, &entry).unwrap_or(0));
-            entry.deadline = Some(entry.deadline.map_or(latest, |deadline| deadline.min(latest)));
+            let latest = self.after(max_ms).max(self.granted_expiry_time(key, &entry).unwrap_or(0));
+            entry.expiry_time = Some(entry.expiry_time.map_or(latest, |expiry_time| expiry_time.min(latest)));
         }
         let created = self.visible(key).is_none();
         let written =
-            Written { version: self.version, created, deadline: entry.deadline, value, len: entry.len };
+            Written { version: self.version, created, expiry_time: entry.expiry_time, value, len: entry.len };
         if self.entries.insert(key.clone(), entry).is_some() && created {
             self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
         }
@@ -380,7 +380,7 @@ impl Model {
     fn set(&mut self, c: &Set) -> Result<Reply, Rejection> {
         self.check_tags(c)?;
         let old = self.current(&c.key, c.condition)?;
-        let deadline = match (c.expiry, &old) {
+        let expiry_time = match (c.expiry, &old) {
             (Expiry::Never, _) => None,
             (Expiry::AfterMs(ms), _) => Some(self.after(ms)),
             (Expiry::AtMs(at_ms), _) if at_ms <= self.wall_ms => {
@@ -390,11 +390,11 @@ impl Model {
             (Expiry::JitteredMs(ms), _)
                 if matches!(c.condition, Condition::None | Condition::TagsSince(_)) =>
             {
-                Some(self.jittered_deadline(&c.key, ms))
+                Some(self.jittered_expiry_time(&c.key, ms))
             }
             (Expiry::JitteredMs(ms), _) => Some(self.after(ms)),
-            (Expiry::Keep, Some(old)) => old.deadline,
-            (Expiry::Default, _) | (Expiry::Keep, None) => self.default_deadline(&c.key),
+            (Expiry::Keep, Some(old)) => old.expiry_time,
+            (Expiry::Default, _) | (Expiry::Keep, None) => self.default_expiry_time(&c.key),
         };
 
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
@@ -403,7 +403,7 @@ impl Model {
         let modified_ms = self.time_ms;
         self.store(
             &c.key,
-            Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms },
+            Entry { value, len: 0, content, version: 0, expiry_time, created_ms, modified_ms },
             None,
         )
     }
@@ -413,7 +413,7 @@ impl Model {
     }
 
     /// Returns the jittered expiry time that the next write of this key gets for a TTL of `ms`.
-    fn jittered_deadline(&self, key: &Key, ms: u64) -> u64 {
+    fn jittered_expiry_time(&self, key: &Key, ms: u64) -> u64 {
         match self.ttl_policies.get(&key.namespace()) {
             Some(policy) => {
                 self.after(policy.with_jitter(policy.max_ms.map_or(ms, |max| ms.min(max)), self.version + 1))
@@ -423,9 +423,9 @@ impl Model {
     }
 
     /// Returns the expiry time that the next write of this key gets without an explicit TTL.
-    fn default_deadline(&self, key: &Key) -> Option<u64> {
+    fn default_expiry_time(&self, key: &Key) -> Option<u64> {
         let policy = self.ttl_policies.get(&key.namespace())?;
-        policy.default_ms.or(policy.max_ms).map(|ms| self.jittered_deadline(key, ms))
+        policy.default_ms.or(policy.max_ms).map(|ms| self.jittered_expiry_time(key, ms))
     }
 
     fn delete(&mut self, c: &Delete) -> Result<Reply, Rejection> {
@@ -438,9 +438,14 @@ impl Model {
         Ok(Reply::Deleted { deleted, version: self.version })
     }
 
-    fn deadline(&mut self, key: &Key, on: Condition, deadline: Option<u64>) -> Result<Reply, Rejection> {
+    fn expiry_time(
+        &mut self,
+        key: &Key,
+        on: Condition,
+        expiry_time: Option<u64>,
+    ) -> Result<Reply, Rejection> {
         let old = self.current(key, on)?.ok_or(Rejection::Missing)?;
-        self.store(key, Entry { deadline, ..old }, None)
+        self.store(key, Entry { expiry_time, ..old }, None)
     }
 
     fn incr(&mut self, c: &Incr) -> Result<Reply, Rejection> {
@@ -449,7 +454,7 @@ impl Model {
             len: 0,
             content: Content::Json,
             version: 0,
-            deadline: c.ttl_ms.map(|ms| self.after(ms)).or(self.default_deadline(&c.key)),
+            expiry_time: c.ttl_ms.map(|ms| self.after(ms)).or(self.default_expiry_time(&c.key)),
             created_ms: self.time_ms,
             modified_ms: 0,
         };
@@ -470,7 +475,7 @@ impl Model {
             len: 0,
             content: c.content.clone(),
             version: 0,
-            deadline: self.default_deadline(&c.key),
+            expiry_time: self.default_expiry_time(&c.key),
             created_ms: self.time_ms,
             modified_ms: 0,
         });
@@ -508,12 +513,14 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
         0 => 0,
         later => varint(later),
     };
-    let deadline_len = entry.deadline.map_or(0, |deadline| varint(deadline.wrapping_sub(entry.modified_ms)));
-    let field_deadline = field_expiry::field_deadlines(entry).first().map(|(deadline, _)| *deadline);
-    let fields_len = field_deadline
-        .map_or(0, |deadline| varint(deadline) + key_len + FIELD_DEADLINE_OVERHEAD_BYTES as usize);
+    let expiry_time_len =
+        entry.expiry_time.map_or(0, |expiry_time| varint(expiry_time.wrapping_sub(entry.modified_ms)));
+    let field_expiry_time =
+        field_expiry::field_expiry_times(entry).first().map(|(expiry_time, _)| *expiry_time);
+    let fields_len = field_expiry_time
+        .map_or(0, |expiry_time| varint(expiry_time) + key_len + FIELD_EXPIRY_TIME_OVERHEAD_BYTES as usize);
     let numbers_len =
-        varint(entry.version) + varint(entry.created_ms) + modified_len + deadline_len + fields_len;
+        varint(entry.version) + varint(entry.created_ms) + modified_len + expiry_time_len + fields_len;
 
     let record_len = 1
         + namespace_len
@@ -525,5 +532,8 @@ fn bytes_of(key: &Key, entry: &Entry) -> u64 {
         + varint(value_len as u64)
         + value_len;
     let large = if value_len > INLINE_VALUE_BYTES_MAX { LARGE_VALUE_OVERHEAD_BYTES } else { 0 };
-    record_len as u64 + ENTRY_OVERHEAD_BYTES + entry.deadline.map_or(0, |_| DEADLINE_OVERHEAD_BYTES) + large
+    record_len as u64
+        + ENTRY_OVERHEAD_BYTES
+        + entry.expiry_time.map_or(0, |_| EXPIRY_TIME_OVERHEAD_BYTES)
+        + large
 }

@@ -21,7 +21,7 @@ impl Model {
     pub(super) fn expire(&mut self, c: &Expire) -> Result<Reply, Rejection> {
         let old = self.current(&c.key, Condition::None)?.ok_or(Rejection::Missing)?;
         let new = self.after(c.ttl_ms);
-        let allowed = match (c.only, old.deadline) {
+        let allowed = match (c.only, old.expiry_time) {
             (ExpireCondition::Always, _) => true,
             (ExpireCondition::WithoutDeadline | ExpireCondition::Sooner, None) => true,
             (
@@ -36,7 +36,7 @@ impl Model {
         match (allowed, c.ttl_ms) {
             (false, _) => Err(Rejection::ConditionNotMet),
             (true, 0) => self.delete(&Delete { key: c.key.clone(), condition: Condition::None }),
-            (true, _) => self.deadline(&c.key, Condition::None, Some(new)),
+            (true, _) => self.expiry_time(&c.key, Condition::None, Some(new)),
         }
     }
 
@@ -91,11 +91,15 @@ impl Model {
             Content::Text if String::from_utf8(bytes.clone()).is_err() => Content::Octets,
             other => other,
         });
-        let deadline = old.as_ref().map_or_else(|| self.default_deadline(key), |old| old.deadline);
+        let expiry_time = old.as_ref().map_or_else(|| self.default_expiry_time(key), |old| old.expiry_time);
         let created_ms = old.map_or(self.time_ms, |old| old.created_ms);
         let value = bytes.into();
         let modified_ms = self.time_ms;
-        self.store(key, Entry { value, len: 0, content, version: 0, deadline, created_ms, modified_ms }, None)
+        self.store(
+            key,
+            Entry { value, len: 0, content, version: 0, expiry_time, created_ms, modified_ms },
+            None,
+        )
     }
 
     /// Adds the numbers as integers of any length, in units of the last decimal of either of them.
@@ -105,7 +109,7 @@ impl Model {
             len: 1,
             content: Content::Json,
             version: 0,
-            deadline: self.default_deadline(&c.key),
+            expiry_time: self.default_expiry_time(&c.key),
             created_ms: self.time_ms,
             modified_ms: 0,
         });
@@ -129,9 +133,9 @@ impl Model {
         }
         if c.from == c.to {
             let version = entry.version;
-            let deadline = entry.deadline;
+            let expiry_time = entry.expiry_time;
             let len = entry.len;
-            return Ok(Reply::Written(Written { version, created: false, deadline, value: None, len }));
+            return Ok(Reply::Written(Written { version, created: false, expiry_time, value: None, len }));
         }
         let written = self.store(&c.to, Entry { modified_ms: self.time_ms, ..entry }, None)?;
         self.remove(&c.from);

@@ -55,7 +55,9 @@ impl Model {
     fn is_overdue(&self, key: &Key) -> bool {
         let Some(entry) = self.entries.get(key).filter(|_| self.is_pinned(key)) else { return false };
         self.is_expired(entry)
-            || field_expiry::field_deadlines(entry).iter().any(|(deadline, _)| *deadline <= self.time_ms)
+            || field_expiry::field_expiry_times(entry)
+                .iter()
+                .any(|(expiry_time, _)| *expiry_time <= self.time_ms)
     }
 
     pub(super) fn purge_aborts(&mut self) {

@@ -20,13 +20,13 @@ fn written(stamp: &Stamp, content: &Content, value: &[u8]) -> Vec<u8> {
 
 fn stamp() -> impl Strategy<Value = Stamp> {
     let time = || prop_oneof![0..1000u64, any::<u64>()];
-    let deadline = prop::option::of(prop_oneof![0..2000u64, 0..=DEADLINE_MS_MAX]);
-    (any::<u64>(), time(), time(), deadline).prop_map(|(version, a, b, deadline)| Stamp {
+    let expiry_time = prop::option::of(prop_oneof![0..2000u64, 0..=EXPIRY_TIME_MS_MAX]);
+    (any::<u64>(), time(), time(), expiry_time).prop_map(|(version, a, b, expiry_time)| Stamp {
         version,
-        deadline,
+        expiry_time,
         created_ms: a.min(b),
         modified_ms: a.max(b),
-        is_lock: deadline.is_some() && a < b,
+        is_lock: expiry_time.is_some() && a < b,
     })
 }
 
@@ -37,10 +37,15 @@ fn content() -> impl Strategy<Value = Content> {
 /// Snapshots outlive the binary that wrote them, so changing these bytes requires a new format version.
 #[test]
 fn record_encoding_is_stable() {
-    let bare = Stamp { version: 5, deadline: None, created_ms: 300, modified_ms: 300, is_lock: false };
+    let bare = Stamp { version: 5, expiry_time: None, created_ms: 300, modified_ms: 300, is_lock: false };
     assert_eq!(written(&bare, &Content::Text, b"v"), b"\x12\x03\0\x06k{tag}\x05\xac\x02\x01v");
-    let full =
-        Stamp { version: 1 << 20, deadline: Some(1_000), created_ms: 300, modified_ms: 301, is_lock: true };
+    let full = Stamp {
+        version: 1 << 20,
+        expiry_time: Some(1_000),
+        created_ms: 300,
+        modified_ms: 301,
+        is_lock: true,
+    };
     let media = Content::Media(Bytes::from_static(b"a/b"));
     let bytes = b"\x3f\x03\0\x06k{tag}\x80\x80\x40\xac\x02\x01\xbb\x05\x03a/b\x02vw";
     assert_eq!(written(&full, &media, b"vw"), bytes);
@@ -110,7 +115,7 @@ proptest! {
         let mut bytes = written(&stamp, &content, b"");
         let at = at.index(bytes.len());
         bytes[at] = to;
-        if let Ok(record) = Record::read(&bytes) && record.field_deadline.is_none() {
+        if let Ok(record) = Record::read(&bytes) && record.field_expiry_time.is_none() {
             let mut again = Vec::new();
             let content = match record.is_collection {
                 true => Content::Collection(CollectionKind::List.empty()),

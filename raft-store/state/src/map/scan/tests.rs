@@ -170,17 +170,17 @@ fn scan_filters_by_prefix_namespace_and_slots() {
 }
 
 #[test]
-fn scan_skips_expired_keys_and_reports_earliest_deadline() {
+fn scan_skips_expired_keys_and_reports_earliest_expiry_time() {
     let with = |name, ms| set(0, name, Bytes::from_static(b"v"), Expiry::AfterMs(ms));
     let mut map = filled(100, &[with("a", 10), with("b", 20), with("c", 30)]);
-    assert_eq!(map.view().scan(&request(Position::default(), 9)).unwrap().deadline, Some(110));
+    assert_eq!(map.view().scan(&request(Position::default(), 9)).unwrap().expiry_time, Some(110));
     map.apply(&packed(110, 0, &[])).unwrap();
     let page = map.view().scan(&request(Position::default(), 9)).unwrap();
-    assert_eq!((page.found.len(), page.deadline), (2, Some(120)));
+    assert_eq!((page.found.len(), page.expiry_time), (2, Some(120)));
 }
 
 #[test]
-fn count_reports_expiring_keys_and_deadlines() {
+fn count_reports_expiring_keys_and_expiry_times() {
     let with = |name, expiry| set(0, name, Bytes::from_static(b"v"), expiry);
     let expiring = [with("a", Expiry::AfterMs(10)), with("b", Expiry::AfterMs(30)), with("c", Expiry::Never)];
     let mut map = filled(100, &expiring);

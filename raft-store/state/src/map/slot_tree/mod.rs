@@ -100,8 +100,8 @@ impl SlotTable {
         self.root.near(hash)
     }
 
-    pub(crate) fn key_expiring_at(&self, hash: KeyHash, deadline: u64) -> Option<KeyRef<'_>> {
-        Some(self.find_by_stamp(hash, |stamp| stamp.deadline == Some(deadline))?.record.key)
+    pub(crate) fn key_expiring_at(&self, hash: KeyHash, expiry_time: u64) -> Option<KeyRef<'_>> {
+        Some(self.find_by_stamp(hash, |stamp| stamp.expiry_time == Some(expiry_time))?.record.key)
     }
 
     /// Returns the first entry with this hash whose stamp matches.

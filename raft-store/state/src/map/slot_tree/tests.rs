@@ -59,7 +59,8 @@ fn empty_and_long_keys_mix_with_short_ones() {
 
 /// Puts an entry whose value is `value_len` times the version's last byte.
 fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Option<EntrySummary> {
-    let stamp = Stamp { version, deadline: Some(version % 3), created_ms: 0, modified_ms: 0, is_lock: false };
+    let stamp =
+        Stamp { version, expiry_time: Some(version % 3), created_ms: 0, modified_ms: 0, is_lock: false };
     let key = key(number);
     let value = vec![version as u8; value_len];
     let key = KeyRef::from(&key);
@@ -70,8 +71,9 @@ fn put(table: &mut SlotTable, number: u16, version: u64, value_len: usize) -> Op
     if large.is_none() {
         record.extend_from_slice(&value);
     }
-    let deadline = stamp.deadline;
-    table.put(NewEntry { hash: hash_of(key), key, deadline, is_lock: false, record: &record, large }, bytes)
+    let expiry_time = stamp.expiry_time;
+    table
+        .put(NewEntry { hash: hash_of(key), key, expiry_time, is_lock: false, record: &record, large }, bytes)
 }
 
 fn remove(table: &mut SlotTable, number: u16) -> Option<EntrySummary> {
@@ -132,7 +134,7 @@ proptest! {
             } else {
                 (remove(&mut table, number), model.remove(&position))
             };
-            prop_assert_eq!(old.map(|old| old.deadline), expected.map(|(version, _)| Some(version % 3)));
+            prop_assert_eq!(old.map(|old| old.expiry_time), expected.map(|(version, _)| Some(version % 3)));
             if version % 50 == 0 {
                 agree(&table, &model)?;
             }
@@ -142,9 +144,9 @@ proptest! {
             let expected = model.get(&sort_key(key(number))).map(|(version, _)| *version);
             prop_assert_eq!(version(&table, number), expected);
         }
-        for (hash, deadline) in model.keys().map(|(hash, _)| *hash).zip([0, 1, 2].into_iter().cycle()) {
-            let expected = model.iter().find(|((h, _), (version, _))| *h == hash && version % 3 == deadline);
-            prop_assert_eq!(table.key_expiring_at(hash, deadline), expected.map(|((_, key), _)| key.into()));
+        for (hash, expiry_time) in model.keys().map(|(hash, _)| *hash).zip([0, 1, 2].into_iter().cycle()) {
+            let expected = model.iter().find(|((h, _), (version, _))| *h == hash && version % 3 == expiry_time);
+            prop_assert_eq!(table.key_expiring_at(hash, expiry_time), expected.map(|((_, key), _)| key.into()));
         }
     }
 }

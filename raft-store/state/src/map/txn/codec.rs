@@ -8,7 +8,7 @@ use quorate_primitives::codec::{
     DecodeError, Decoder, put_bytes, put_option, put_u64, put_value, put_varint,
 };
 use quorate_primitives::key::{Key, NamespaceId};
-use quorate_primitives::limits::DEADLINE_MS_MAX;
+use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use quorate_primitives::mutant;
 use quorate_primitives::slot::Slot;
 
@@ -82,7 +82,7 @@ fn put_intent(out: &mut Vec<u8>, intent: &Intent, detached: &mut DetachedValues)
     match intent {
         Intent::Put(entry) => {
             out.push(PUT);
-            put_value(out, &(entry.version, entry.deadline, entry.created_ms, entry.modified_ms));
+            put_value(out, &(entry.version, entry.expiry_time, entry.created_ms, entry.modified_ms));
             detached.put(out, Value::of(entry));
         }
         Intent::Delete { version } => {
@@ -166,8 +166,8 @@ fn locked_key(
     let flags = input.u8()?;
     let change = input.option(new)?;
     let is_lock = flags & IS_LOCK != 0;
-    let has_deadline = matches!(&change, Some(Intent::Put(entry)) if entry.deadline.is_some());
-    if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_deadline {
+    let has_expiry_time = matches!(&change, Some(Intent::Put(entry)) if entry.expiry_time.is_some());
+    if flags & !(IS_PRESENT | IS_LOCK) != 0 || is_lock && !has_expiry_time {
         return Err(DecodeError::Invalid("flags of a prepared key"));
     }
     Ok(LockedKey { key, is_present: flags & IS_PRESENT != 0, change, is_lock })
@@ -178,16 +178,16 @@ fn intent_entry(
     head: &MapHeader,
     detached: &mut DetachedValues,
 ) -> Result<Entry, DecodeError> {
-    let (version, deadline, created_ms, modified_ms): (u64, Option<u64>, u64, u64) = input.value()?;
+    let (version, expiry_time, created_ms, modified_ms): (u64, Option<u64>, u64, u64) = input.value()?;
     let Value { content, bytes } = detached.read(input)?;
     let len = content.uncompressed_len(&bytes)? as u64;
     let fits = version <= head.version
         && created_ms <= modified_ms
         && modified_ms <= head.time_ms
-        && deadline.is_none_or(|deadline| deadline <= DEADLINE_MS_MAX)
+        && expiry_time.is_none_or(|expiry_time| expiry_time <= EXPIRY_TIME_MS_MAX)
         && content.check().is_ok();
     if !fits {
         return Err(DecodeError::Invalid("entry of a prepared transaction"));
     }
-    Ok(Entry { value: bytes, len, content, version, deadline, created_ms, modified_ms })
+    Ok(Entry { value: bytes, len, content, version, expiry_time, created_ms, modified_ms })
 }

@@ -136,7 +136,8 @@ fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) 
     let now_ms = map.time_ms();
     let keyspace = &mut scratch.keyspace;
     let current = map.view().visible(at).map(|found| found.record.stamp);
-    let deadline = map.keyspace.cap_deadline(at, &set.value, keyspace.deadline(at, set.expiry, current));
+    let expiry_time =
+        map.keyspace.cap_expiry_time(at, &set.value, keyspace.expiry_time(at, set.expiry, current));
     let version = keyspace.next_version();
     let len = set.value.len() as u64;
     revoke_fill_lease(keyspace, at);
@@ -146,9 +147,9 @@ fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) 
         len,
         content: set.content.clone(),
         version,
-        deadline,
+        expiry_time,
         created_ms: current.map_or(now_ms, |stamp| stamp.created_ms),
         modified_ms: now_ms,
     };
-    (entry, Written { version, created: current.is_none(), deadline, value: None, len })
+    (entry, Written { version, created: current.is_none(), expiry_time, value: None, len })
 }

@@ -129,8 +129,8 @@ impl LockedKey {
             keyspace.record_tombstone(at.slot, keyspace.version());
         }
         match intent {
-            Intent::Put(Entry { value, content, version, deadline, created_ms, modified_ms, .. }) => {
-                let stamp = &Stamp { version, deadline, created_ms, modified_ms, is_lock };
+            Intent::Put(Entry { value, content, version, expiry_time, created_ms, modified_ms, .. }) => {
+                let stamp = &Stamp { version, expiry_time, created_ms, modified_ms, is_lock };
                 let value = RecordValue::Owned(value);
                 keyspace.install(at, KeyWrite::Put { stamp, content: &content, value, created: !is_present });
             }
@@ -748,8 +748,9 @@ impl KeyView<'_> {
     /// further read locks, which could otherwise overlap and keep the key alive forever.
     fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: u64) -> bool {
         let is_due = |found: FoundRecord<'_>| {
-            let mut deadlines = found.record.stamp.deadline.into_iter().chain(found.record.field_deadline);
-            deadlines.any(|deadline| deadline <= now_ms)
+            let mut expiry_times =
+                found.record.stamp.expiry_time.into_iter().chain(found.record.field_expiry_time);
+            expiry_times.any(|expiry_time| expiry_time <= now_ms)
         };
         lock.is_hidden || lock.is_present && self.keyspace.find(at).is_some_and(is_due)
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_primitives::chunk_size::chunk_bytes;
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::{
-    DEADLINE_MS_MAX, DRY_RUN_REPLY_BYTES_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX,
+    DRY_RUN_REPLY_BYTES_MAX, EXPIRY_TIME_MS_MAX, SMALL_COLLECTION_BYTES_MAX, WORK_BYTES_MAX,
 };
 
 use crate::collection::CollectionCall;
@@ -66,9 +66,9 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
 
 /// Converts the field expiry times of a hash that was read at `read_ms` to a dry run's clock. No field is due
 /// afterwards, because the commit is valid only if none has expired.
-fn convert_field_deadlines(content: &mut Content, read_ms: u64, now_ms: u64) {
-    if let Some(first) = content.field_deadline() {
-        content.shift_field_deadlines(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
+fn convert_field_expiry_times(content: &mut Content, read_ms: u64, now_ms: u64) {
+    if let Some(first) = content.field_expiry_time() {
+        content.shift_field_expiry_times(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
     }
 }
 
@@ -117,7 +117,7 @@ pub struct DryRun {
     /// field.
     read_ms: BTreeMap<Key, u64>,
     /// The Unix times that commands have given as expiries. The commit passes these on instead of TTLs.
-    unix_deadlines: BTreeSet<u64>,
+    unix_expiry_times: BTreeSet<u64>,
     /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
     store_names: BTreeMap<usize, &'static str>,
     /// The index of the first keyspace event of each of the last two commands.
@@ -148,7 +148,7 @@ impl DryRun {
             charged: BTreeMap::new(),
             omitted: BTreeSet::new(),
             read_ms: BTreeMap::new(),
-            unix_deadlines: BTreeSet::new(),
+            unix_expiry_times: BTreeSet::new(),
             store_names: BTreeMap::new(),
             first_events: [0; 2],
         }
@@ -206,12 +206,13 @@ impl DryRun {
         if let Some(entry) = &mut entry {
             let now_ms = self.map.time_ms();
             let shifted = |time_ms: u64| now_ms.saturating_add(time_ms).saturating_sub(read_ms);
-            entry.deadline = entry.deadline.map(|deadline| shifted(deadline).min(DEADLINE_MS_MAX));
+            entry.expiry_time =
+                entry.expiry_time.map(|expiry_time| shifted(expiry_time).min(EXPIRY_TIME_MS_MAX));
             entry.modified_ms = shifted(entry.modified_ms).min(now_ms);
             entry.created_ms = shifted(entry.created_ms).min(entry.modified_ms);
-            convert_field_deadlines(&mut entry.content, read_ms, now_ms);
+            convert_field_expiry_times(&mut entry.content, read_ms, now_ms);
             add_read(&mut self.map.keyspace, key, entry);
-            if entry.is_omitted() || entry.deadline.or(entry.content.field_deadline()).is_some() {
+            if entry.is_omitted() || entry.expiry_time.or(entry.content.field_expiry_time()).is_some() {
                 self.read_ms.insert(key.clone(), read_ms);
             }
             if entry.is_omitted() {
@@ -223,7 +224,7 @@ impl DryRun {
 
     /// Returns by how many ms the expiry times of a key were moved when it was added, if it has any and is
     /// unchanged since.
-    pub fn deadline_shift_ms(&self, key: &Key) -> Option<i64> {
+    pub fn expiry_time_shift_ms(&self, key: &Key) -> Option<i64> {
         let read_ms = self.read_ms.get(key)?;
         let before = self.read.get(key)?.as_ref()?;
         let is_unchanged = self.entry(key, &ValuePart::Metadata)?.version == before.version
@@ -250,7 +251,7 @@ impl DryRun {
     /// Supplies the value of an omitted key, and executes the recorded commands on it.
     pub fn fill(&mut self, key: &Key, mut full: Option<Entry>) {
         if let (Some(full), Some(read_ms)) = (&mut full, self.read_ms.get(key)) {
-            convert_field_deadlines(&mut full.content, *read_ms, self.time_ms());
+            convert_field_expiry_times(&mut full.content, *read_ms, self.time_ms());
         }
         if let Some(read) = self.read.get_mut(key) {
             *read = read.take().zip(full).map(|(entry, Entry { value, len, content, .. })| Entry {
@@ -278,7 +279,7 @@ impl DryRun {
             return Reply::Done;
         }
 
-        self.unix_deadlines.extend(command.nested().chain([command]).filter_map(unix_deadline));
+        self.unix_expiry_times.extend(command.nested().chain([command]).filter_map(unix_expiry_time));
         self.map.budget = ReplyBudget::without_work_limit();
         self.first_events = [self.first_events[1], self.map.events.recorded().len()];
         let version_before = self.map.version();
@@ -411,10 +412,10 @@ impl DryRun {
     /// Returns the keys that were hashes with field expiry times when they were read. Omitted ones are not
     /// among them.
     pub fn expiring_hashes(&self) -> impl Iterator<Item = &Key> {
-        let has_deadlines = |entry: &Entry| entry.content.field_deadline().is_some();
+        let has_expiry_times = |entry: &Entry| entry.content.field_expiry_time().is_some();
         self.read
             .iter()
-            .filter(move |(_, entry)| entry.as_ref().is_some_and(has_deadlines))
+            .filter(move |(_, entry)| entry.as_ref().is_some_and(has_expiry_times))
             .map(|(key, _)| key)
     }
 
@@ -487,7 +488,7 @@ impl DryRun {
             let charged = self.charged.get(key).copied().unwrap_or_default();
             match done.get(key) {
                 Some(Some(done))
-                    if (is_cheaper(done, &change) || moves_field_deadlines(&change))
+                    if (is_cheaper(done, &change) || moves_field_expiry_times(&change))
                         && charged.fit_into(&mut budget, self.map.scan_bytes(key)) =>
                 {
                     commands.extend(done.iter().copied().cloned());
@@ -536,18 +537,18 @@ impl DryRun {
         if !self.map.keyspace.is_lock(at) {
             return None;
         }
-        let Entry { value, mut content, deadline, .. } = self.map.keyspace.stored(at)?;
-        content.shift_field_deadlines(-self.time_ms().cast_signed());
-        let expiry = self.expiry_of(deadline?);
+        let Entry { value, mut content, expiry_time, .. } = self.map.keyspace.stored(at)?;
+        content.shift_field_expiry_times(-self.time_ms().cast_signed());
+        let expiry = self.expiry_of(expiry_time?);
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
     /// Returns the expiry that gives a key this expiry time in its group.
-    fn expiry_of(&self, deadline: u64) -> Expiry {
-        if self.unix_deadlines.contains(&deadline) {
-            Expiry::AtMs(deadline)
+    fn expiry_of(&self, expiry_time: u64) -> Expiry {
+        if self.unix_expiry_times.contains(&expiry_time) {
+            Expiry::AtMs(expiry_time)
         } else {
-            Expiry::AfterMs(deadline.saturating_sub(self.time_ms()))
+            Expiry::AfterMs(expiry_time.saturating_sub(self.time_ms()))
         }
     }
 
@@ -558,13 +559,13 @@ impl DryRun {
         if after.as_ref().map(|entry| entry.version) == before.map(|entry| entry.version) {
             return None;
         }
-        let Some(Entry { value, mut content, deadline, .. }) = after else {
+        let Some(Entry { value, mut content, expiry_time, .. }) = after else {
             return Some(Command::Delete(Delete { key, condition }));
         };
 
         // An unchanged expiry time must not shift by the delay until the command is applied. Otherwise a
         // counter that is updated constantly would never expire.
-        let has_same_deadline = before.is_some_and(|before| before.deadline == deadline);
+        let has_same_expiry_time = before.is_some_and(|before| before.expiry_time == expiry_time);
 
         // If only the expiry time has changed, the value need not be sent. A large collection counts as
         // changed, because comparing it would take longer than replaying its commands.
@@ -573,17 +574,17 @@ impl DryRun {
                 && before.len > SMALL_COLLECTION_BYTES_MAX as u64;
             !is_large && before.value == value && before.content == content
         };
-        let is_same = !has_same_deadline && before.is_some_and(is_value);
+        let is_same = !has_same_expiry_time && before.is_some_and(is_value);
 
-        content.shift_field_deadlines(-self.time_ms().cast_signed());
-        Some(match deadline.map_or(Expiry::Never, |deadline| self.expiry_of(deadline)) {
+        content.shift_field_expiry_times(-self.time_ms().cast_signed());
+        Some(match expiry_time.map_or(Expiry::Never, |expiry_time| self.expiry_of(expiry_time)) {
             Expiry::AfterMs(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
             Expiry::AtMs(at_ms) if is_same => {
                 Command::ExpireAt(ExpireAt { key, at_ms, only: ExpireCondition::Always })
             }
             Expiry::Never if is_same => Command::Persist(Persist { key, condition }),
             moved => {
-                let expiry = if has_same_deadline { Expiry::Keep } else { moved };
+                let expiry = if has_same_expiry_time { Expiry::Keep } else { moved };
                 Command::Set(Set { key, value, content, expiry, condition })
             }
         })
@@ -604,7 +605,7 @@ fn create_and_delete(key: &Key) -> [Command; 2] {
 }
 
 /// Returns the Unix time at which a command makes its key expire, if it has one.
-fn unix_deadline(command: &Command) -> Option<u64> {
+fn unix_expiry_time(command: &Command) -> Option<u64> {
     let expiry = match command {
         Command::ExpireAt(expire) => return Some(expire.at_ms),
         Command::Set(set) => set.expiry,
@@ -651,8 +652,8 @@ fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
 
 /// Returns whether writing a result would shift field expiry times by the delay until it is applied. The
 /// fields of a hash that is updated constantly would then never expire.
-fn moves_field_deadlines(result: &Command) -> bool {
-    matches!(result, Command::Set(set) if set.content.field_deadline().is_some())
+fn moves_field_expiry_times(result: &Command) -> bool {
+    matches!(result, Command::Set(set) if set.content.field_expiry_time().is_some())
 }
 
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
@@ -668,11 +669,11 @@ mod tests {
     use super::*;
     use crate::command::Incr;
 
-    fn entry(value: &'static str, deadline: Option<u64>) -> Entry {
+    fn entry(value: &'static str, expiry_time: Option<u64>) -> Entry {
         let len = value.len() as u64;
         let value = Bytes::from_static(value.as_bytes());
         let content = Content::Octets;
-        Entry { value, len, content, version: 70, deadline, created_ms: 10, modified_ms: 20 }
+        Entry { value, len, content, version: 70, expiry_time, created_ms: 10, modified_ms: 20 }
     }
 
     fn key(name: &str) -> Key {
@@ -797,8 +798,9 @@ mod tests {
     #[test]
     fn dry_run_commits_one_command_per_key() {
         let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
-        for (name, deadline) in [("counted", Some(150)), ("gone", None), ("kept", None), ("touched", None)] {
-            scratch.add(&key(name), Some(entry("5", deadline)), 100);
+        for (name, expiry_time) in [("counted", Some(150)), ("gone", None), ("kept", None), ("touched", None)]
+        {
+            scratch.add(&key(name), Some(entry("5", expiry_time)), 100);
         }
         scratch.add(&key("absent"), None, 100);
         let condition = Condition::None;
@@ -809,7 +811,7 @@ mod tests {
         scratch.run(&Command::Delete(Delete { key: key("gone"), condition }));
         scratch.run(&Command::Delete(Delete { key: key("absent"), condition }));
         scratch.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
-        assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().deadline, Some(1_050));
+        assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().expiry_time, Some(1_050));
         let value = Bytes::from_static(b"7");
         let content = Content::Octets;
         let expiry = Expiry::Keep;

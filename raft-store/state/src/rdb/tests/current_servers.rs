@@ -6,7 +6,7 @@ use crate::collection::stream::StreamId;
 
 const REDIS: &[u8] = include_bytes!("../../../../../cluster-tests/data/rdb/redis_8_8.rdb");
 const VALKEY: &[u8] = include_bytes!("../../../../../cluster-tests/data/rdb/valkey_9_1.rdb");
-const DEADLINE_MS: u64 = 4_102_444_800_000;
+const EXPIRY_TIME_MS: u64 = 4_102_444_800_000;
 
 /// Reads a file in small chunks, so that items end in the middle.
 fn items(file: &[u8]) -> Result<Vec<RdbItem>, RdbFileError> {
@@ -31,36 +31,36 @@ fn value_of(items: &[RdbItem], name: &str) -> RdbValue {
     found.unwrap()
 }
 
-fn field_deadlines(value: &RdbValue) -> [Option<u64>; 3] {
+fn field_expiry_times(value: &RdbValue) -> [Option<u64>; 3] {
     let RdbValue::Collection(Collection::Hash(hash)) = value else { panic!("it is a hash") };
-    ["a", "b", "c"].map(|field| hash.deadline(field.as_bytes()))
+    ["a", "b", "c"].map(|field| hash.expiry_time(field.as_bytes()))
 }
 
 #[test]
-fn field_deadlines_and_libraries_of_both_servers_are_read() {
+fn field_expiry_times_and_libraries_of_both_servers_are_read() {
     for file in [REDIS, VALKEY] {
         let items = items(file).unwrap();
         assert!(!items.iter().any(|item| matches!(item, RdbItem::Invalid { .. })));
         assert!(matches!(&items[0], RdbItem::Library(code) if code.starts_with(b"#!lua name=answer\n")));
-        assert_eq!(field_deadlines(&value_of(&items, "hash:persisted")), [None; 3]);
+        assert_eq!(field_expiry_times(&value_of(&items, "hash:persisted")), [None; 3]);
         for name in ["hash:small-with-deadlines", "hash:table-with-deadlines"] {
             let value = value_of(&items, name);
-            let expected = [Some(DEADLINE_MS), Some(DEADLINE_MS + 5000), None];
-            assert_eq!(field_deadlines(&value), expected);
-            assert_eq!(field_deadlines(&RdbValue::load(&value.dump().into()).unwrap()), expected);
-            assert_eq!(format_value(value.without_expired_fields(DEADLINE_MS + 5000).unwrap()), "c=3");
+            let expected = [Some(EXPIRY_TIME_MS), Some(EXPIRY_TIME_MS + 5000), None];
+            assert_eq!(field_expiry_times(&value), expected);
+            assert_eq!(field_expiry_times(&RdbValue::load(&value.dump().into()).unwrap()), expected);
+            assert_eq!(format_value(value.without_expired_fields(EXPIRY_TIME_MS + 5000).unwrap()), "c=3");
         }
     }
 }
 
 /// Redis 8.8 restores this payload.
 #[test]
-fn field_deadlines_are_dumped_in_the_format_of_redis() {
+fn field_expiry_times_are_dumped_in_the_format_of_redis() {
     let dump = bytes("1800d8c32cbb0300000101016101760c0014c69ffe0f4ffce3");
     let value = RdbValue::load(&dump).unwrap();
-    assert_eq!(field_deadlines(&value), [Some(DEADLINE_MS), None, None]);
+    assert_eq!(field_expiry_times(&value), [Some(EXPIRY_TIME_MS), None, None]);
     assert_eq!(dump, value.dump());
-    assert_eq!(value.without_expired_fields(DEADLINE_MS), None);
+    assert_eq!(value.without_expired_fields(EXPIRY_TIME_MS), None);
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn entry(value: Bytes, version: u64, modified_ms: u64) -> Entry {
     let len = value.len() as u64;
     let content = Content::Octets;
     let created_ms = modified_ms;
-    Entry { value, len, content, version, deadline: None, created_ms, modified_ms }
+    Entry { value, len, content, version, expiry_time: None, created_ms, modified_ms }
 }
 
 impl OneCluster {

@@ -170,7 +170,7 @@ impl PartAssembler {
         let Some((entry, time_ms)) = self.first else { return Ok(None) };
         let mut value = self.value.finish().map_err(malformed)?;
         // The chunks contain the TTLs of fields instead of their expiry times.
-        value.content.shift_field_deadlines(time_ms.cast_signed());
+        value.content.shift_field_expiry_times(time_ms.cast_signed());
         Ok(Some((value.into_entry(&entry), time_ms)))
     }
 }
@@ -195,7 +195,7 @@ impl Requests {
         let mut value = Value::of(&entry);
         // The destination stages the chunks as they are, and a staged value stores the TTLs of its fields
         // instead of their expiry times.
-        value.content.shift_field_deadlines(time_ms.cast_signed().saturating_neg());
+        value.content.shift_field_expiry_times(time_ms.cast_signed().saturating_neg());
         let mut writer = PartWriter {
             id: start.id,
             sequence: 0,

@@ -40,7 +40,7 @@ fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
         let Some(offset_ms) = others.first().and_then(|times| times.entry.as_ref()?.unix_offset_ms()) else {
             return unexpected_reply();
         };
-        content.shift_field_deadlines(offset_ms);
+        content.shift_field_expiry_times(offset_ms);
         let dumped = match content {
             Content::Collection(collection) => RdbValue::Collection(collection),
             _ => RdbValue::String(value),
@@ -107,18 +107,18 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
         at_ms if options.is_absolute => Expiry::AtMs(at_ms),
         ttl_ms => Expiry::AfterMs(ttl_ms),
     };
-    let command = set_with_unix_field_deadlines(Set { key, value, content, expiry, condition })?;
+    let command = set_with_unix_field_expiry_times(Set { key, value, content, expiry, condition })?;
     Ok(write_one(command, restore_reply))
 }
 
 /// Returns the command for a `Set` in which the expiry times of hash fields, if any, are Unix
 /// times.
-fn set_with_unix_field_deadlines(mut set: Set) -> Result<Command, Value> {
-    let Some(earliest_ms) = set.content.field_deadline() else { return Ok(Command::Set(set)) };
+fn set_with_unix_field_expiry_times(mut set: Set) -> Result<Command, Value> {
+    let Some(earliest_ms) = set.content.field_expiry_time() else { return Ok(Command::Set(set)) };
     // `Set` takes TTLs, but only the leader's clock can convert Unix times. The earliest field
     // therefore gets a TTL of 1 ms, and the second command moves all expiry times to their Unix
     // times.
-    set.content.shift_field_deadlines(1 - earliest_ms.cast_signed());
+    set.content.shift_field_expiry_times(1 - earliest_ms.cast_signed());
     let align =
         OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };
     let watched = (set.condition != Condition::None).then(|| (set.key.clone(), set.condition));

@@ -34,19 +34,19 @@ const ABSENT: i64 = -2;
 const NEVER: i64 = -1;
 
 fn ttl(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_deadline(context, args, TimeOrigin::Now, seconds)
+    plan_expiry_time(context, args, TimeOrigin::Now, seconds)
 }
 
 fn pttl(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_deadline(context, args, TimeOrigin::Now, |ms| ms)
+    plan_expiry_time(context, args, TimeOrigin::Now, |ms| ms)
 }
 
 fn expiretime(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_deadline(context, args, TimeOrigin::UnixEpoch, seconds)
+    plan_expiry_time(context, args, TimeOrigin::UnixEpoch, seconds)
 }
 
 fn pexpiretime(context: &Context, args: &[Bytes]) -> PlanResult {
-    plan_deadline(context, args, TimeOrigin::UnixEpoch, |ms| ms)
+    plan_expiry_time(context, args, TimeOrigin::UnixEpoch, |ms| ms)
 }
 
 /// The moment from which a reply counts the time until a key or field expires.
@@ -58,7 +58,7 @@ pub(super) enum TimeOrigin {
 
 /// Plans a command that returns a key's expiry time. `in_unit` converts milliseconds to the unit of
 /// the reply.
-fn plan_deadline(
+fn plan_expiry_time(
     context: &Context,
     args: &[Bytes],
     origin: TimeOrigin,
@@ -68,11 +68,11 @@ fn plan_deadline(
     let part = if origin == TimeOrigin::Now { ValuePart::Metadata } else { ValuePart::UnixTime };
     Ok(read_part(key(context, name)?, part, move |_, entry, time_ms| {
         let Some(entry) = entry else { return Value::Int(ABSENT) };
-        let Some(deadline) = entry.deadline else { return Value::Int(NEVER) };
+        let Some(expiry_time) = entry.expiry_time else { return Value::Int(NEVER) };
         let ms = match origin {
-            TimeOrigin::Now => Some(deadline.saturating_sub(time_ms)),
+            TimeOrigin::Now => Some(expiry_time.saturating_sub(time_ms)),
             TimeOrigin::UnixEpoch => {
-                entry.unix_offset_ms().map(|offset_ms| deadline.saturating_add_signed(offset_ms))
+                entry.unix_offset_ms().map(|offset_ms| expiry_time.saturating_add_signed(offset_ms))
             }
         };
         ms.map_or_else(unexpected_reply, |ms| Value::Int(i64::try_from(in_unit(ms)).unwrap_or(i64::MAX)))
@@ -88,7 +88,7 @@ fn persist(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let key = key(context, name)?;
     let persist = Command::Persist(Persist { key: key.clone(), condition: Condition::None });
-    let had_deadline = |before: Option<Entry>| before.is_some_and(|entry| entry.deadline.is_some());
-    let to_reply = move |before, _| Value::flag(had_deadline(before));
+    let had_expiry_time = |before: Option<Entry>| before.is_some_and(|entry| entry.expiry_time.is_some());
+    let to_reply = move |before, _| Value::flag(had_expiry_time(before));
     Ok(read_then(key, ValuePart::Metadata, Condition::None, persist, to_reply))
 }

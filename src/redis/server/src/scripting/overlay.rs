@@ -267,7 +267,9 @@ impl Overlay {
                 || self.scratch.entry(key, &ValuePart::Metadata).is_some_and(is_small)
         };
         let is_expiring = |key: &&Key| {
-            self.node.local_collection(key, 0).is_some_and(|entry| entry.content.field_deadline().is_some())
+            self.node
+                .local_collection(key, 0)
+                .is_some_and(|entry| entry.content.field_expiry_time().is_some())
         };
         let omitted = self.scratch.added_omitted().filter(is_expiring);
         self.scratch.expiring_hashes().filter(is_readable).chain(omitted).cloned().collect()
@@ -384,8 +386,8 @@ impl Overlay {
         let before_ms = found
             .entry
             .as_ref()
-            .and_then(|entry| entry.deadline)
-            .map_or(now_ms, |deadline| deadline.saturating_sub(1));
+            .and_then(|entry| entry.expiry_time)
+            .map_or(now_ms, |expiry_time| expiry_time.saturating_sub(1));
         let omitted_version =
             found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
         self.has_large_collections |= omitted_version.is_some();

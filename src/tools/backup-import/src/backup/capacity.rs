@@ -40,7 +40,7 @@ impl Demand {
 
     pub(super) fn add(&mut self, CopiedKey { key, entry, .. }: &CopiedKey) {
         let Some(entry) =
-            entry.as_ref().filter(|entry| entry.deadline.is_none_or(|at_ms| at_ms > self.expired_ms))
+            entry.as_ref().filter(|entry| entry.expiry_time.is_none_or(|at_ms| at_ms > self.expired_ms))
         else {
             return;
         };

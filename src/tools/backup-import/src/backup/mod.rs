@@ -506,11 +506,11 @@ async fn write_keys(
             if is_lock(&copied) {
                 return Ok(());
             }
-            if let Some(deadline) = copied.entry.as_mut().and_then(|entry| entry.deadline.as_mut()) {
-                *deadline += later_ms;
+            if let Some(expiry_time) = copied.entry.as_mut().and_then(|entry| entry.expiry_time.as_mut()) {
+                *expiry_time += later_ms;
             }
             if let Some(entry) = &mut copied.entry {
-                entry.content.shift_field_deadlines(later_ms.cast_signed());
+                entry.content.shift_field_expiry_times(later_ms.cast_signed());
             }
             sender.put(namespace, copied).await
         })

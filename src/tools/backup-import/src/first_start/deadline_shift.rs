@@ -16,20 +16,20 @@ const SHIFT_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
 const SHIFTED_MS_MAX: u64 = 1 << 45;
 
 /// Returns the expiry time to use during the replay.
-pub(super) fn shift(deadline_ms: u64) -> u64 {
-    if deadline_ms <= SHIFTED_MS_MAX { deadline_ms + SHIFT_MS } else { deadline_ms }
+pub(super) fn shift(expiry_time_ms: u64) -> u64 {
+    if expiry_time_ms <= SHIFTED_MS_MAX { expiry_time_ms + SHIFT_MS } else { expiry_time_ms }
 }
 
 /// Returns the original of an expiry time, or `None` if it was not shifted.
-pub(super) fn unshift(deadline_ms: u64) -> Option<u64> {
-    deadline_ms.checked_sub(SHIFT_MS).filter(|original_ms| *original_ms <= SHIFTED_MS_MAX)
+pub(super) fn unshift(expiry_time_ms: u64) -> Option<u64> {
+    expiry_time_ms.checked_sub(SHIFT_MS).filter(|original_ms| *original_ms <= SHIFTED_MS_MAX)
 }
 
 /// Shifts the expiry times of the fields of a hash. Returns whether it has any.
 pub(super) fn shift_fields(value: &mut RdbValue) -> bool {
     let RdbValue::Collection(collection) = value else { return false };
-    collection.shift_field_deadlines(SHIFT_MS as i64);
-    collection.field_deadline().is_some()
+    collection.shift_field_expiry_times(SHIFT_MS as i64);
+    collection.field_expiry_time().is_some()
 }
 
 /// Shifts the expiry times in a command. Returns whether it sets expiry times of hash fields.
@@ -55,11 +55,11 @@ pub(super) fn shift_command(frame: &mut Frame) -> bool {
         _ => None,
     };
 
-    if let Some((at, deadline)) = at.and_then(|at| Some((at, number(frame, at)?))) {
+    if let Some((at, expiry_time)) = at.and_then(|at| Some((at, number(frame, at)?))) {
         // The previous argument is an option only if `at > 2`. Argument 1 is a key, which could be
         // named `exat`.
         let unit_ms = if at > 2 && frame[at - 1].eq_ignore_ascii_case(b"exat") { 1000 } else { 1 };
-        frame[at] = (shift(deadline.saturating_mul(unit_ms)) / unit_ms).to_string().into();
+        frame[at] = (shift(expiry_time.saturating_mul(unit_ms)) / unit_ms).to_string().into();
     }
 
     match &name[..] {
@@ -72,11 +72,11 @@ pub(super) fn shift_command(frame: &mut Frame) -> bool {
 fn shift_payload(payload: &mut Bytes) -> bool {
     // `RESTORE` itself reports an invalid payload.
     let Ok(mut value) = RdbValue::load_for_import(payload) else { return false };
-    let has_deadlines = shift_fields(&mut value);
-    if has_deadlines {
+    let has_expiry_times = shift_fields(&mut value);
+    if has_expiry_times {
         *payload = value.dump().into();
     }
-    has_deadlines
+    has_expiry_times
 }
 
 fn number(frame: &Frame, at: usize) -> Option<u64> {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_deadlines_are_moved() {
+    fn only_expiry_times_are_moved() {
         for command in [
             "PEXPIREAT 7 @",
             "SET pxat pxat PXAT @",
@@ -101,8 +101,8 @@ mod tests {
             "RESTORE k 0 payload ABSTTL",
             "RESTORE k 7 payload",
         ] {
-            let frame = |deadline_ms: u64| -> Frame {
-                command.split(' ').map(|word| word.replace('@', &deadline_ms.to_string()).into()).collect()
+            let frame = |expiry_time_ms: u64| -> Frame {
+                command.split(' ').map(|word| word.replace('@', &expiry_time_ms.to_string()).into()).collect()
             };
             let mut shifted = frame(7);
             shift_command(&mut shifted);

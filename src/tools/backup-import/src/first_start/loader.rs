@@ -46,7 +46,7 @@ pub(super) struct Loader<'a> {
     resp: Resp,
     /// Whether commands may follow a dump. Expiry times are then [shifted](super::deadline_shift).
     has_commands: bool,
-    has_field_deadlines: bool,
+    has_field_expiry_times: bool,
     keys: Vec<CopiedKey>,
     /// The selected database.
     database: Bytes,
@@ -68,7 +68,7 @@ impl<'a> Loader<'a> {
             node,
             resp: Resp::new(Config::clone(&node.config()), node.clone()),
             has_commands,
-            has_field_deadlines: false,
+            has_field_expiry_times: false,
             keys: Vec::new(),
             database: "0".into(),
             commands: BTreeMap::new(),
@@ -92,7 +92,7 @@ impl<'a> Loader<'a> {
             })?;
         }
         if self.has_commands {
-            self.restore_deadlines().await?;
+            self.restore_expiry_times().await?;
         }
         Ok(())
     }
@@ -152,8 +152,8 @@ impl<'a> Loader<'a> {
         let namespace =
             self.check_key(&dumped).map_err(|reason| failed(describe(&dumped.key, &reason.to_string())))?;
         if self.has_commands {
-            dumped.deadline_ms = dumped.deadline_ms.map(shift);
-            self.has_field_deadlines |= shift_fields(&mut dumped.value);
+            dumped.expiry_time_ms = dumped.expiry_time_ms.map(shift);
+            self.has_field_expiry_times |= shift_fields(&mut dumped.value);
         }
         let Some(mut copied) = rdb::convert_key(dumped).map_err(failed)? else { return Ok(()) };
         copied.key = Key::new(namespace, copied.key.user_key()).map_err(failed)?;
@@ -192,24 +192,24 @@ impl<'a> Loader<'a> {
             return self.select(database.clone()).await;
         }
         remove_trim_limit(&mut frame);
-        self.has_field_deadlines |= shift_command(&mut frame);
+        self.has_field_expiry_times |= shift_command(&mut frame);
         self.queue(frame).await
     }
 
     /// Shifts all expiry times back to their original values, which deletes the keys and fields
     /// that have expired.
-    async fn restore_deadlines(&mut self) -> Result<(), Failure> {
+    async fn restore_expiry_times(&mut self) -> Result<(), Failure> {
         let namespaces =
             self.node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
         for namespace in namespaces {
             self.select(namespace.db.to_string().into()).await?;
 
             let mut hashes = Scan::new(vec!["SCAN".into()], &["TYPE", "hash"]);
-            while self.has_field_deadlines
+            while self.has_field_expiry_times
                 && let Some(keys) = hashes.next_page(self).await?
             {
                 for key in keys {
-                    self.restore_field_deadlines(key).await?;
+                    self.restore_field_expiry_times(key).await?;
                 }
             }
 
@@ -218,9 +218,9 @@ impl<'a> Loader<'a> {
                 && let Some(keys) = all.next_page(self).await?
             {
                 let reads = keys.iter().map(|key| vec!["PEXPIRETIME".into(), key.clone()]).collect();
-                for (key, deadline) in keys.into_iter().zip(self.execute(reads).await?) {
-                    if let Some(deadline) = original_deadline(&deadline) {
-                        self.queue(vec!["PEXPIREAT".into(), key, deadline]).await?;
+                for (key, expiry_time) in keys.into_iter().zip(self.execute(reads).await?) {
+                    if let Some(expiry_time) = original_expiry_time(&expiry_time) {
+                        self.queue(vec!["PEXPIREAT".into(), key, expiry_time]).await?;
                     }
                 }
             }
@@ -229,19 +229,19 @@ impl<'a> Loader<'a> {
         self.flush().await
     }
 
-    async fn restore_field_deadlines(&mut self, key: Bytes) -> Result<(), Failure> {
+    async fn restore_field_expiry_times(&mut self, key: Bytes) -> Result<(), Failure> {
         let mut scan = Scan::new(vec!["HSCAN".into(), key.clone()], &["NOVALUES"]);
         while let Some(fields) = scan.next_page(self).await? {
             let read = |field: &Bytes| {
                 vec!["HPEXPIRETIME".into(), key.clone(), "FIELDS".into(), "1".into(), field.clone()]
             };
-            let deadlines = self.execute(fields.iter().map(read).collect()).await?;
-            for (field, deadline) in fields.into_iter().zip(deadlines) {
-                if let Some(deadline) = original_deadline(&deadline[0]) {
+            let expiry_times = self.execute(fields.iter().map(read).collect()).await?;
+            for (field, expiry_time) in fields.into_iter().zip(expiry_times) {
+                if let Some(expiry_time) = original_expiry_time(&expiry_time[0]) {
                     self.queue(vec![
                         "HPEXPIREAT".into(),
                         key.clone(),
-                        deadline,
+                        expiry_time,
                         "FIELDS".into(),
                         "1".into(),
                         field,
@@ -339,8 +339,8 @@ fn may_span_databases(frame: &Frame) -> bool {
 
 /// Returns the original of the expiry time in a reply, as a command argument, or `None` if the
 /// reply has no shifted expiry time.
-fn original_deadline(reply: &Value) -> Option<Bytes> {
-    reply.as_u64().and_then(unshift).map(|deadline_ms| deadline_ms.to_string().into())
+fn original_expiry_time(reply: &Value) -> Option<Bytes> {
+    reply.as_u64().and_then(unshift).map(|expiry_time_ms| expiry_time_ms.to_string().into())
 }
 
 /// An iteration with `SCAN` or `HSCAN`.

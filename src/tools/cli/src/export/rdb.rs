@@ -89,7 +89,7 @@ impl RdbExport {
             database,
             key: Bytes::copy_from_slice(key.user_key()),
             value,
-            deadline_ms: entry.deadline,
+            expiry_time_ms: entry.expiry_time,
         };
         self.writer.put_key(out, &key).map_err(|error| {
             self.needs_field_ttls = true;

@@ -216,12 +216,12 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
         };
 
-        let convert = |deadline: i64| match u64::try_from(deadline) {
-            Ok(deadline) => Value::Int(in_unit(deadline.saturating_add_signed(offset_ms)) as i64),
-            Err(_) => Value::Int(deadline),
+        let convert = |expiry_time: i64| match u64::try_from(expiry_time) {
+            Ok(expiry_time) => Value::Int(in_unit(expiry_time.saturating_add_signed(offset_ms)) as i64),
+            Err(_) => Value::Int(expiry_time),
         };
         match reply {
-            Some(CollectionReply::Deadlines(all)) => Value::Array(all.into_iter().map(convert).collect()),
+            Some(CollectionReply::ExpiryTimes(all)) => Value::Array(all.into_iter().map(convert).collect()),
             Some(reply) => to_value(reply),
             None => unexpected_reply(),
         }

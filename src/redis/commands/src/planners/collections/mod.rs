@@ -135,8 +135,8 @@ pub fn to_value(reply: CollectionReply) -> Value {
         CollectionReply::Set(replies) => Value::Set(all(replies)),
         CollectionReply::Map(replies) => Value::Map(pairs(replies)),
         CollectionReply::Pairs(replies) => Value::Pairs(pairs(replies)),
-        CollectionReply::Deadlines(deadlines) => {
-            Value::Array(deadlines.into_iter().map(Value::Int).collect())
+        CollectionReply::ExpiryTimes(expiry_times) => {
+            Value::Array(expiry_times.into_iter().map(Value::Int).collect())
         }
         CollectionReply::Rejected(rejection) => rejected(&rejection),
     }

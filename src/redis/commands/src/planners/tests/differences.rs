@@ -53,7 +53,7 @@ fn absolute_expiry_uses_wall_clock() {
 }
 
 #[test]
-fn distant_deadline_is_clamped() {
+fn distant_expiry_time_is_clamped() {
     let mut server = Server::new();
     assert_replies(
         &mut server,

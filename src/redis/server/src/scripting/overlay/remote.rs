@@ -23,7 +23,7 @@ impl Overlay {
     /// Reads a part of a loaded key.
     pub(super) fn read_part(&mut self, key: &Key, part: &ValuePart) -> Result<Option<Entry>, Value> {
         if *part == ValuePart::UnixTime
-            && let Some(shift_ms) = self.scratch.deadline_shift_ms(key)
+            && let Some(shift_ms) = self.scratch.expiry_time_shift_ms(key)
         {
             return self.read_unix_time(key, shift_ms);
         }

@@ -69,9 +69,10 @@ impl RedisDatabase {
             };
             let mut entry = entry.decompressed().map_err(malformed)?;
             let offset_ms = clock_offset_ms(time_ms, read_ms);
-            entry.deadline = entry.deadline.map(|deadline| deadline.saturating_add_signed(offset_ms));
-            entry.content.shift_field_deadlines(offset_ms);
-            if !has_field_ttls && entry.content.field_deadline().is_some() {
+            entry.expiry_time =
+                entry.expiry_time.map(|expiry_time| expiry_time.saturating_add_signed(offset_ms));
+            entry.content.shift_field_expiry_times(offset_ms);
+            if !has_field_ttls && entry.content.field_expiry_time().is_some() {
                 self.warn_about_field_ttls(&key);
             }
             replace_key(&key, entry, has_field_ttls, &mut emit);
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_are_shifted_only_if_the_clocks_differ() {
+    fn expiry_times_are_shifted_only_if_the_clocks_differ() {
         let offsets = [900, 1000, 1020, 1050, 1200].map(|time_ms| clock_offset_ms(time_ms, &(1000..=1050)));
         assert_eq!(offsets, [100, 0, 0, 0, -150]);
     }
