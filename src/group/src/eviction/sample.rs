@@ -22,7 +22,7 @@ pub(super) fn evictable(
     let mut policies = Policies::of(quotas);
     let mut is_evictable = |one: &EvictionCandidate| {
         namespace.is_none_or(|namespace| namespace == one.namespace)
-            && policies.get(one.namespace).can_evict(one.deadline.is_some())
+            && policies.get(one.namespace).can_evict(one.expiry_time.is_some())
             && !(exempts_locks && one.is_lock)
     };
     let mut found = sample(map, namespace, size);
