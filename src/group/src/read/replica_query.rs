@@ -275,8 +275,8 @@ impl Reads {
         }
         let result = self.execute_query(map, query);
         // The keys of a scan page are known only after the query, so their expiry times are checked here.
-        if matches!(&result.output, QueryOutput::Page(page) if page.expiry_time.is_some_and(|at_ms| at_ms <= now_ms))
-        {
+        let is_due = |at_ms: u64| at_ms <= now_ms;
+        if matches!(&result.output, QueryOutput::Page(page) if page.expiry_time.is_some_and(is_due)) {
             return None;
         }
         Some(QueryResult { time_ms: result.time_ms.max(now_ms), ..result })
