@@ -9,8 +9,8 @@ use quorate_state::map::{EvictionCandidate, Position, TtlMap, Usage};
 use super::GroupQuotas;
 use crate::limits::{EVICTION_PROBES_MIN, EVICTION_RUN, LOCK_EXEMPTION_DIVISOR};
 
-/// Returns up to about `size` keys that their policies may evict, from one namespace or from all. Keys may
-/// repeat.
+/// Returns about `size` keys that their policies may evict, from one namespace or from all, or all such keys
+/// if there are few. Keys may repeat.
 pub(super) fn evictable(
     map: &TtlMap,
     quotas: &GroupQuotas,
@@ -27,7 +27,7 @@ pub(super) fn evictable(
     };
     let mut found = sample(map, namespace, size);
     found.retain(&mut is_evictable);
-    if found.len() >= size || all.keys as usize <= size {
+    if found.len() >= size || takes_all(all.keys, size) {
         return found;
     }
 
@@ -88,13 +88,19 @@ fn usage(map: &TtlMap, namespace: Option<NamespaceId>) -> Usage {
     namespace.map_or_else(|| keyspace.client_usage(), |namespace| keyspace.namespace_usage(namespace))
 }
 
-/// Returns about this many random entries, or all if there are fewer.
+/// Returns whether a sample of this size should contain all keys. A random sample of half of them or more
+/// would repeat many keys and miss others, which lowers the hit ratio of a small cache.
+fn takes_all(keys: u64, sample_size: usize) -> bool {
+    keys <= 2 * sample_size as u64
+}
+
+/// Returns about this many random entries, or all if there are few.
 fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> Vec<EvictionCandidate> {
-    let keys = usage(map, namespace).keys as usize;
+    let keys = usage(map, namespace).keys;
     if keys == 0 {
         return Vec::new();
     }
-    if keys <= sample_size {
+    if takes_all(keys, sample_size) {
         return map.view().eviction_candidates(Position::default(), namespace).collect();
     }
 
