@@ -59,13 +59,13 @@ impl LoadedKey {
         {
             let (value, content, len, now_ms) =
                 (value.clone(), content.clone(), value.len() as u64, found.time_ms);
-            let deadline = Some(now_ms);
+            let expiry_time = Some(now_ms);
             found.entry = Some(Entry {
                 value,
                 len,
                 content,
                 version: 0,
-                deadline,
+                expiry_time,
                 created_ms: now_ms,
                 modified_ms: now_ms,
             });
