@@ -28,7 +28,7 @@ pub(super) enum CloseReason {
     #[error("closed by the peer")]
     Closed,
     #[error("{0}")]
-    Io(#[from] io::Error),
+    Io(#[source] io::Error),
     #[error("the peer sent {0}")]
     Frame(#[from] FrameError),
     #[error("the peer sent an unexpected {0:?} frame")]
@@ -49,6 +49,25 @@ pub(super) enum CloseReason {
     Renewed,
     #[error("the CA of the peer's certificate was removed from the CA file")]
     Distrusted,
+}
+
+impl From<io::Error> for CloseReason {
+    fn from(error: io::Error) -> Self {
+        // TLS reports an EOF without close_notify as an error, because data may have been truncated. Frames
+        // have a length, so no truncation goes unnoticed, and this is an ordinary end of the connection.
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::Closed } else { Self::Io(error) }
+    }
+}
+
+impl CloseReason {
+    /// Returns whether the other end has closed or reset the connection.
+    pub(super) fn is_disconnect(&self) -> bool {
+        match self {
+            Self::Closed => true,
+            Self::Io(error) => error.kind() == io::ErrorKind::ConnectionReset,
+            _ => false,
+        }
+    }
 }
 
 /// The behaviour of one end of a connection.

@@ -100,6 +100,8 @@ pub(super) struct PeerFrame {
 pub(super) enum FrameError {
     #[error("a frame of {bytes} bytes, at most {max} are allowed")]
     TooLarge { bytes: usize, max: usize },
+    #[error("an HTTP response, so this is an HTTP port; use the node's peer port (--peer, 7170 by default)")]
+    HttpResponse,
     #[error("a frame shorter than its header")]
     TooShort,
     #[error("a frame of unknown kind {0}")]
@@ -156,6 +158,10 @@ pub(super) fn split(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Spl
     };
     let bytes = LENGTH_BYTES.saturating_add(u32::from_le_bytes(*length) as usize);
     if bytes > frame_bytes_max {
+        // The first bytes of an HTTP response read as a length of more than a gigabyte.
+        if length == b"HTTP" {
+            return Err(FrameError::HttpResponse);
+        }
         return Err(FrameError::TooLarge { bytes, max: frame_bytes_max });
     }
     if bytes < HEADER_BYTES {

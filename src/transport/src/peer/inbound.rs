@@ -217,11 +217,7 @@ async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundCo
         never = poll_only_when_woken(renewal) => match never {},
     };
 
-    // TLS reports an EOF without close_notify as an error. Frames have a length, so no truncation goes
-    // unnoticed.
-    let is_eof =
-        matches!(&ended, CloseReason::Io(error) if error.kind() == std::io::ErrorKind::UnexpectedEof);
-    if is_eof || matches!(ended, CloseReason::Closed) {
+    if matches!(ended, CloseReason::Closed) {
         tracing::debug!(node = inbound.node, lane = ?inbound.lane, "a peer closed its connection");
     } else {
         tracing::warn!(node = inbound.node, lane = ?inbound.lane, %ended, "closed a peer's connection");
@@ -237,7 +233,7 @@ async fn secure(shared: &TransportShared, accepted: PeerStream) -> Option<PeerSt
     let within = shared.context.tuning.hello;
     match shared.context.net.secure(accepted, within).await {
         Ok(stream) => return Some(stream),
-        Err(AcceptError::Failed(error)) => tracing::info!(%error, "refused a peer connection: TLS"),
+        Err(AcceptError::Failed(error)) => log_failed_handshake(&error.into()),
         Err(AcceptError::Plain(mut stream)) => {
             tracing::info!("refused a peer connection in plain text");
             let refusal = PeerFrame::control(FrameKind::Refuse, Bytes::from_static(SPEAKS_TLS.as_bytes()));
@@ -261,10 +257,20 @@ async fn handshake_step<T>(
 ) -> Option<T> {
     match timeout(shared.context.tuning.hello, step).await {
         Ok(Ok(result)) => return Some(result),
-        Ok(Err(reason)) => tracing::info!(%reason, "refused a peer connection"),
+        Ok(Err(reason)) => log_failed_handshake(&reason),
         Err(_) => tracing::info!("closed a peer connection: the handshake timed out"),
     }
     None
+}
+
+/// Logs why a handshake has failed. TCP health checks and port scans connect and disconnect all the time, so
+/// a disconnection appears only in the debug log.
+fn log_failed_handshake(reason: &CloseReason) {
+    if reason.is_disconnect() {
+        tracing::debug!(%reason, "a connection to the peer port ended before its handshake");
+    } else {
+        tracing::info!(%reason, "refused a peer connection");
+    }
 }
 
 async fn first_frame(stream: &mut PeerStream, reader: &mut FrameReader) -> Result<PeerFrame, CloseReason> {
