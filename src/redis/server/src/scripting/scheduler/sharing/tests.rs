@@ -12,6 +12,7 @@ use quorate_commands::plan::Context;
 use quorate_commands::protocol::encode::RespVersion;
 use quorate_config::resource_plan::MemoryPlan;
 use quorate_lua::{Script, ScriptCall};
+use tokio::time::timeout;
 
 use super::*;
 use crate::scripting::forward::Delegator;
@@ -125,9 +126,10 @@ async fn latched_key_delays_only_its_own_script() {
     let latches = fixture.node().latch(&[key(9)], Instant::now() + 2 * LONG).await.unwrap();
 
     let others = async {
-        let replies = fixture.run(increments(0..9)).await;
+        // A commit that waited for the latch would be abandoned too, but only just before its deadline.
+        let replies = timeout(LONG / 2, fixture.run(increments(0..9))).await;
         drop(latches);
-        replies
+        replies.expect("the other scripts do not wait for the latch")
     };
     let (others, latched) = tokio::join!(biased; others, fixture.run(increments(9..10)));
     assert_eq!([others, latched].concat(), vec![counted(1); 10]);
