@@ -104,7 +104,7 @@ async fn command_for_another_node_keeps_using_tls() {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(["log", "level", "--node", "1", "--ca-file"]).arg(certs.file("ca.pem"));
     command.args(["--endpoint", &format!("https://{}", cluster.servers[0].http)]);
-    let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+    let output = command.output().unwrap();
 
     // A node inside a test has no log filter, so only the way in which the request fails is of interest.
     let error = String::from_utf8_lossy(&output.stderr);
