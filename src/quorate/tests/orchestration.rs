@@ -82,7 +82,7 @@ async fn node_that_was_scaled_away_returns_under_a_new_id() {
     assert_eq!(nodes(&client).await.len(), 3);
 
     fourth.start_again();
-    assert!(!fourth.exited().await.success());
+    assert_eq!(fourth.exited().await.code(), Some(1), "a supervisor must restart a node with --auto-id");
     fourth.start_again();
     fourth.ready().await;
     assert_ne!(nodes(&client).await[3]["id"], old_id);

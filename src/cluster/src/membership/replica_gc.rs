@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_api::types::GroupView;
-use quorate_config::Consistency;
+use quorate_config::{Config, Consistency};
 use quorate_group::{Group, GroupQuery};
 use quorate_node::limits::ADMIN_RPC_TIMEOUT;
 use quorate_node::metadata::{ClusterMetadata, META_GROUP};
@@ -138,21 +138,13 @@ impl ReplicaGc {
 
     async fn stop_removed_node(&self) {
         // A deposed leader may not know a new node, so only a leader with a quorum can cost it its data.
-        let is_certain = self.is_excluded(META_GROUP).await;
+        let is_recorded = self.storage.identity.lock().identity.is_removed;
+        let is_certain = is_recorded || self.is_excluded(META_GROUP).await;
         if is_certain && let Err(error) = self.storage.identity.lock().set_removed() {
             tracing::warn!("failed to record the removal of this node: {error:#}");
         }
-        let config = self.storage.config();
-        let remedy = if config.auto_id && is_certain {
-            "at its next start it sets its data aside, and joins as a new node".to_owned()
-        } else {
-            format!(
-                "to join again as a new node, delete its data directory {}, and start it with a new --id or with \
-                 --auto-id",
-                config.data_dir.display()
-            )
-        };
-        self.storage.fail(format!("node {} was removed from its cluster; {remedy}", self.storage.id));
+
+        self.storage.fail(removal_message(&self.storage.config(), is_certain));
     }
 
     async fn is_excluded(&self, group: GroupId) -> bool {
@@ -182,5 +174,42 @@ impl ReplicaGc {
         }
         all.remove(&group);
         None
+    }
+}
+
+/// Returns why a removed node stops, and what the operator can do. Only a confirmed removal justifies the
+/// advice to delete the data directory.
+fn removal_message(config: &Config, is_confirmed: bool) -> String {
+    let removed = format!("node {} was removed from its cluster", config.id);
+    let rejoin = format!(
+        "to join again as a new node, delete its data directory {}, and start it with a new --id or with \
+         --auto-id",
+        config.data_dir.display()
+    );
+
+    if !is_confirmed {
+        format!(
+            "it seems that {removed}, but no leader with a quorum has confirmed that; start it again to repeat \
+             the check, or see whether `quorate node list` on another node still shows it"
+        )
+    } else if config.auto_id {
+        format!("{removed}; at its next start it sets its data aside, and joins as a new node")
+    } else {
+        format!("{removed}; {rejoin}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_confirmed_removal_advises_to_delete_the_data() {
+        let config = Config::default();
+
+        assert!(removal_message(&config, true).contains("delete its data directory"));
+
+        let unconfirmed = removal_message(&config, false);
+        assert!(unconfirmed.contains("start it again") && !unconfirmed.contains("delete"), "{unconfirmed}");
     }
 }

@@ -104,8 +104,8 @@ impl Server {
                     StopRequest::WithoutDelay => StopCause::RequestedWithoutDelay,
                 }
             }
-            _ = node.storage().failed() => {
-                info!("stopping: the node has failed");
+            reason = node.storage().failed() => {
+                info!("stopping: {reason}");
                 StopCause::Failed
             }
             () = self.clients.failed() => StopCause::Failed,

@@ -12,7 +12,7 @@ use crate::{examples, help, redis_config};
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference");
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p quorate-cli reference_docs";
 
-const EXIT_CODES: [(Exit, &str); 7] = [
+const EXIT_CODES: [(Exit, &str); 8] = [
     (
         Exit::Done,
         "Success. `status` also exits with 0, and prints a warning, if the cluster is degraded but serves all slots.",
@@ -29,6 +29,11 @@ const EXIT_CODES: [(Exit, &str); 7] = [
         "No node is reachable, a group has no leader, or `status` found slots that are not served.",
     ),
     (Exit::Unknown, "The write may have been applied, or a bulk command was applied in part."),
+    (
+        Exit::Removed,
+        "`serve` stopped because the cluster has confirmed the removal of the node. Do not restart it. With \
+         `--auto-id`, or if the removal is not confirmed, the code is 1, because a restart helps.",
+    ),
 ];
 
 const OUTPUT: &str = "\

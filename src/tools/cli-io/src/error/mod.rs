@@ -28,6 +28,8 @@ pub enum Exit {
     Unavailable = 5,
     /// The write may have been applied, or a bulk command was applied in part.
     Unknown = 6,
+    /// The node has been removed from its cluster, so a restart is useless. The systemd unit names this code.
+    Removed = 7,
 }
 
 impl Exit {
@@ -41,6 +43,7 @@ impl Exit {
             Self::Conflict => "conflict",
             Self::Unavailable => "unavailable",
             Self::Unknown => "unknown-outcome",
+            Self::Removed => "removed",
         }
     }
 }

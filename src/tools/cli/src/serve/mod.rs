@@ -14,6 +14,7 @@ mod service_manager;
 mod startup_report;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use futures_util::{StreamExt as _, stream};
@@ -26,6 +27,7 @@ use quorate_cluster::recovery::lost_wal::LostLog;
 use quorate_config::Config;
 use quorate_config::settings::{LogFormat, Settings};
 use quorate_embed::server::{self, Hooks, Listeners, Server, StopCause};
+use quorate_node::storage::IdentityFile;
 use quorate_runtime::task_supervision::count_panics;
 use quorate_transport::tls::Security;
 use tokio::signal::unix::{SignalKind, signal};
@@ -81,6 +83,7 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     }
 
     let data_dir = settings.node.data_dir.clone();
+    let auto_id = settings.node.auto_id;
     let main_future = async {
         let served = serve(settings, security).await;
         if let Some(exporter) = exporter {
@@ -95,6 +98,11 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
     runtime.shutdown_timeout(BLOCKED_WORK_TIMEOUT);
 
     served.map_err(|error| {
+        // With `--auto-id`, a removed node joins again at its next start, so its supervisor must restart it.
+        if !auto_id && is_removal_confirmed(&data_dir) {
+            return Failure::new(Exit::Removed, "The node has been removed", format!("{error:#}"));
+        }
+
         let failure = Failure::error("The node stopped", format!("{error:#}"));
         match error.chain().any(|cause| cause.is::<LostLog>()) {
             true => {
@@ -103,6 +111,11 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
             false => failure,
         }
     })
+}
+
+/// Returns whether the node has recorded that its cluster confirmed its removal.
+fn is_removal_confirmed(data_dir: &Path) -> bool {
+    matches!(IdentityFile::read(data_dir), Ok(Some(identity)) if identity.is_removed)
 }
 
 async fn serve(mut settings: Settings, security: Security) -> anyhow::Result<()> {
