@@ -795,6 +795,9 @@ pub struct RebalanceView {
     pub settling: Vec<NodeId>,
     /// The groups that are not in the rebalancing plan, because they have no leader with a quorum.
     pub leaderless: Vec<GroupId>,
+    /// The seconds until groups may be added for a single new node, which may be replacing one that is about
+    /// to leave; `null` if no such wait is running. That addition is not in `next` yet.
+    pub add_groups_in_seconds: Option<u64>,
 }
 
 /// The kind of a rebalancing move.

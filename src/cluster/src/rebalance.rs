@@ -265,6 +265,24 @@ impl Rebalancer {
         Some(MoveView { kind: MoveKind::AddGroups, group, node: None, reason: MORE_NODES.to_owned() })
     }
 
+    /// Returns how much of `--replace-after` remains, if the cluster will need more groups once that time has
+    /// passed. A single additional node causes this wait, because it may be replacing another node.
+    fn growth_wait_seconds(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<u64> {
+        // A new node counts before it is stable. Its links may still be connecting, and the cluster must not
+        // look balanced meanwhile.
+        let is_new = |node: NodeId| placement.groups.values().all(|group| !group.voters.contains(&node));
+        let counts = |node: NodeId| {
+            !placement.trust(node).is_lost() && (is_new(node) || self.availability.is_working(node))
+        };
+        let nodes = placement.nodes.keys().filter(|&&node| counts(node)).count();
+        let has_one_more = nodes == metadata.sized_for_nodes.max(metadata.replication_factor) + 1;
+
+        let total = groups_for(nodes, metadata.replication_factor);
+        let remaining_ms = self.storage.config().replace_after.saturating_sub(self.steady_ms());
+        let is_waiting = has_one_more && remaining_ms > 0 && lacks_groups(metadata, placement, total);
+        is_waiting.then(|| remaining_ms.div_ceil(1000))
+    }
+
     async fn forget_abandoned_group(&self, placement: &Placement) -> Result<()> {
         self.metadata
             .update(|metadata| {
@@ -424,6 +442,8 @@ impl Rebalancer {
         let settling = self.settling(&metadata);
         let placement = self.placement(&metadata).await;
         let growth = self.growth_view(&metadata, &placement);
+        let add_groups_in_seconds =
+            if growth.is_none() { self.growth_wait_seconds(&metadata, &placement) } else { None };
         let leaderless =
             placement.groups.iter().filter_map(|(&id, group)| group.is_stuck.then_some(id)).collect();
 
@@ -447,6 +467,7 @@ impl Rebalancer {
             next,
             settling,
             leaderless,
+            add_groups_in_seconds,
         })
     }
 

@@ -21,6 +21,7 @@ mod metrics_and_alerts;
 mod mirror;
 mod misconfiguration;
 mod old_metadata;
+mod operator_messages;
 mod orchestration;
 #[cfg(feature = "otlp")]
 mod otlp;

@@ -253,8 +253,18 @@ fn render(view: &RebalanceView) -> String {
         );
     }
 
+    if let Some(seconds) = view.add_groups_in_seconds {
+        text += &format!(
+            "The new node does not have its share of the data yet. Groups will be added for it in {} at the \
+             earliest,\nbecause a single new node may be replacing one that is about to leave (--replace-after).\n\
+             Wait until then, or add groups now with `quorate group add`.\n",
+            plural(seconds, "second")
+        );
+    }
+
     if view.next.is_empty() {
-        let is_complete = view.settling.is_empty() && view.leaderless.is_empty();
+        let is_complete =
+            view.settling.is_empty() && view.leaderless.is_empty() && view.add_groups_in_seconds.is_none();
         return text + if is_complete { "The cluster is balanced.\n" } else { "No moves are planned.\n" };
     }
 
@@ -288,6 +298,7 @@ mod tests {
             next: Vec::new(),
             settling: vec![4],
             leaderless: Vec::new(),
+            add_groups_in_seconds: None,
         };
         let paused = "Automatic rebalancing is paused. Resume it with `quorate rebalance resume`.";
         let settling = "The plan does not include node 4 yet, which started recently.";
