@@ -207,8 +207,9 @@ pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// outlasts the delays with which they follow up a change, such as that for an overdue transaction.
 pub const IDLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The skips of versions that a recovery allows for, if only the lost nodes know of them. A majority's power
-/// loss causes one.
+/// After a majority has lost power, a group skips a range of key versions, so that it never reuses one. The
+/// survivors of a recovery may not have seen the latest skips. The recovery therefore raises the versions by
+/// this many further skips.
 pub const UNKNOWN_SKIPS_MAX: usize = 16;
 
 /// The longest part of a key that the plan of a recovery shows, in characters.
@@ -358,5 +359,7 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How far the meta group's last entry may lie before a stated time that a data group remembers, in ms.
+/// A request with an idempotency key can state the cluster time until which it is valid. Once that time has
+/// passed, the meta group's log may lag behind it by at most this many ms. Otherwise the cluster time could
+/// resume from an earlier value after a restart, and the data groups would refuse every stated time.
 pub(crate) const CLUSTER_TIME_LAG_MS_MAX: u64 = 2_000;

@@ -11,13 +11,14 @@ impl TtlMap {
 
     /// Finishes the prepared transactions in a [frozen view](Self::frozen_view): it applies those that have
     /// committed, and drops the others. Also returns a version such that every entry that becomes visible
-    /// later has a higher one.
+    /// later has a higher one. The next incremental backup contains the entries above that version.
     pub fn into_checkpoint(mut self, has_committed: impl Fn(TxnId) -> bool) -> (Self, u64) {
         let mut complete_up_to = self.keyspace.version();
         let mut undecided = Vec::new();
         for txn in self.unfinished_txns() {
             match txn {
-                // The group does not own the slots that it has released, so no backup reads them here.
+                // A slot migration is a prepared transaction too. This group has released those slots to
+                // another, so the backup reads them there, and the migration need not be finished here.
                 OverdueTxn::Prepared(id, _) if self.txns.released_slots(id).is_some() => {}
                 OverdueTxn::Prepared(id, _) if has_committed(id) => self.finish_txn(id, true),
                 OverdueTxn::Prepared(id, _) => undecided.push(id),

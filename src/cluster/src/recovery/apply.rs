@@ -1,4 +1,7 @@
 //! Applies one node's part of a recovery plan to its data directory.
+//!
+//! A recovery restarts the groups that have lost a majority of their voters for good. For each such group,
+//! the plan chooses one surviving replica as the source of its data, and names the new voters.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +55,8 @@ impl OfflineNode {
 
         for (&group, change) in &plan.recovered_groups {
             if change.deleted.contains_key(&node) {
-                // Otherwise this replica would wait for a snapshot with entries that the group no longer has.
+                // This node's replica cannot be loaded, so the plan discards it. If it were kept, it would
+                // wait for a snapshot with entries that the group no longer has.
                 recovery::clear(&self.log, &self.snapshots, group).await?;
             }
             if change.source == node {

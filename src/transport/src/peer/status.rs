@@ -34,9 +34,11 @@ pub(super) struct Status {
     pub(super) flags: StatusFlags,
     /// The versions of the receiver's links and report that the sender has.
     acknowledged: Versions,
-    /// The versions of the sender's. Each is included until it is acknowledged.
+    /// The current versions of the sender's own links and report.
     versions: Versions,
+    /// The sender's view of its links. It is included until the receiver has acknowledged its version.
     links: Option<LinkReport>,
+    /// The sender's node report, which the transport does not interpret. It is included in the same way.
     report: Option<Bytes>,
 }
 
@@ -104,7 +106,8 @@ struct PeerExchange {
     wants_full_rate: bool,
     received: Versions,
     acknowledged: Versions,
-    /// The versions in the last status, if that announced a silence.
+    /// Set if the last status to this peer announced the slow rate. It has the versions of this node's links
+    /// and report at that time, because a change of either must be sent without waiting.
     silent_since: Option<Versions>,
 }
 
