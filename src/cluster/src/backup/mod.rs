@@ -35,6 +35,7 @@ use quorate_node::requests::Requests;
 use quorate_node::rpc::json;
 use quorate_node::storage::{FrozenViews, Storage};
 use quorate_primitives::key::NUMBERED_NAMESPACES;
+use quorate_primitives::outcome::Outcome;
 use quorate_primitives::slot::SLOTS;
 use quorate_primitives::{GroupId, blocking, mutant, task};
 use quorate_runtime::clock::wall_ms;
@@ -195,10 +196,15 @@ impl Backups {
         let mut pause = BACKUP_PAUSE_MIN;
         loop {
             let started = Instant::now();
-            let attempt = self.try_checkpoint(base_versions, pause, deadline).await;
-            if let Some(checkpoint) = attempt.map_err(Error::without_outcome)? {
-                return Ok(checkpoint);
+            match self.try_checkpoint(base_versions, pause, deadline).await {
+                Ok(Some(checkpoint)) => return Ok(checkpoint),
+                Ok(None) => {}
+                // A response was lost, for example because a connection has changed its route. The pause or
+                // the checkpoint that the request may have left behind expires, so another attempt is safe.
+                Err(Error { kind: ErrorKind::NoLeader, outcome: Some(Outcome::Unknown), .. }) => {}
+                Err(error) => return Err(error.without_outcome()),
             }
+
             // Writes run for at least as long as they were paused.
             let backoff = started.elapsed().clamp(ROUTE_PAUSE, pause);
             if Instant::now() + backoff >= deadline {
