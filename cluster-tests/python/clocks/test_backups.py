@@ -115,6 +115,31 @@ def test_rollback_of_the_data_directory_is_reported_and_needs_a_name(testbed):
     assert call(node.resp, "GET", "key") == "current"
 
 
+def test_backup_after_a_rollback_does_not_build_on_the_discarded_data(testbed):
+    source = Source(testbed)
+    node, copy = source.node, testbed.directory / "copy"
+    node.stop()
+    shutil.copytree(node.data, copy)
+    node.restart()
+    for _ in range(50):
+        call(node.resp, "SET", "key", "discarded")
+    node.cli("backup", "create", source.location)
+    before = source.names()
+
+    # The new write has a lower version than the base backup, so an incremental backup would omit it.
+    node.stop()
+    shutil.rmtree(node.data)
+    shutil.copytree(copy, node.data)
+    node.restart()
+    call(node.resp, "SET", "key", "current")
+    source.schedule(every="1h", full_every="1d")
+    node.wait_until("takes a backup", lambda: source.names() - before)
+    (after,) = source.names() - before
+
+    node.cli("backup", "restore", source.location, after, "--replace")
+    assert call(node.resp, "GET", "key") == "current"
+
+
 def test_schedule_that_was_set_during_a_jump_is_reported_and_continues(testbed):
     source = Source(testbed, size=3)
     source.clock.step(MONTH_S)

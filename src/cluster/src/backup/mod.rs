@@ -143,6 +143,7 @@ impl Backups {
         let base_versions = since.as_ref().map_or(&[][..], |since| &since.versions);
         let libraries = self.functions.read().await.map_err(Error::without_outcome)?;
         let checkpoint = self.checkpoint(base_versions, deadline).await?;
+        checkpoint.check_continues(base_versions)?;
         let metadata = &checkpoint.metadata;
 
         let named = metadata.namespaces.iter().map(|(name, id)| (*id, name.clone()));
@@ -380,6 +381,26 @@ fn not_leader_error(group: GroupId, error: ReadIndexError) -> Error {
 }
 
 impl ClusterCheckpoint {
+    /// Refuses a base backup that is ahead of the cluster, as after a rollback of a data directory. An
+    /// incremental backup has only the entries above the base's versions, so it would omit the latest writes.
+    fn check_continues(&self, base_versions: &[SavedSlots]) -> Result<()> {
+        for SlotRange { first, last, group } in self.spans() {
+            let version = self.groups[&group].version;
+            let mut overlapping =
+                base_versions.iter().filter(|base| base.first <= last && first <= base.last);
+
+            if let Some(base) = overlapping.find(|base| base.version > version) {
+                let detail = format!(
+                    "the base backup has version {}, but group {group} is only at version {version}, as after a \
+                     rollback of its data; take a full backup",
+                    base.version
+                );
+                return Err(Error::of_read(ErrorKind::Conflict, detail));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the slot ranges of all groups, sorted by slot.
     fn spans(&self) -> Vec<SlotRange> {
         let mut spans = Vec::new();

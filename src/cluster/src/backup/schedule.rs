@@ -84,8 +84,12 @@ impl Backups {
             }
         };
 
-        let backup_stream =
-            self.start(since.map(|full| full.head), Instant::now() + REQUEST_TIMEOUT_DEFAULT).await;
+        // The cluster refuses a base that does not fit its data, and a full backup needs none.
+        let start = |base| self.start(base, Instant::now() + REQUEST_TIMEOUT_DEFAULT);
+        let backup_stream = match start(since.map(|full| full.head)).await {
+            Err(error) if error.kind == ErrorKind::Conflict => start(None).await,
+            started => started,
+        };
         let backup_stream = backup_stream.map_err(|error| BackupStorageError::Cluster(error.detail))?;
         let frames =
             stream::unfold(backup_stream, |mut backup| async { Some((Ok(backup.next().await?), backup)) });
