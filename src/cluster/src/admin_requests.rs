@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup::GroupCut;
 use crate::backup_repository::SavedSlots;
-use crate::health::service_level::ServiceLevel;
+use crate::service_level::ServiceLevel;
 
 /// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

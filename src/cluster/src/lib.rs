@@ -33,6 +33,7 @@ mod reconcile;
 mod reconcile_failures;
 pub mod recovery;
 mod sentinel;
+mod service_level;
 mod settings;
 mod shutdown;
 #[cfg(feature = "simulation")]

@@ -21,12 +21,12 @@ use tokio::time::{Instant, sleep_until};
 use crate::admin_requests::{LedGroup, NodeReport, leader_of};
 use crate::changes::Changes;
 use crate::health::node_reports::NodeReports;
-use crate::health::service_level::ServiceLevel;
 use crate::health::status::Status;
 use crate::limits::{
     AVAILABILITY_CHECK_INTERVAL, AVAILABILITY_CHECK_INTERVAL_MIN, LAG_FAILED_AFTER, LAG_PROBED_AFTER,
     REPORT_INTERVAL,
 };
+use crate::service_level::ServiceLevel;
 
 pub(crate) struct Availability {
     storage: Arc<Storage>,

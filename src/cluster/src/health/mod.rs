@@ -9,5 +9,4 @@ pub(crate) mod key_stats;
 pub(crate) mod metrics_history;
 pub(crate) mod node_reports;
 pub(crate) mod resource_monitor;
-pub(crate) mod service_level;
 pub(crate) mod status;

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin_requests::{LedGroup, NodeReport};
 use crate::changes::Changes;
-use crate::health::service_level::ServiceLevel;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, IDLE_AFTER, REPORT_INTERVAL};
 use crate::load_stats::GroupLoads;
+use crate::service_level::ServiceLevel;
 
 pub(crate) struct NodeReports {
     pub(crate) node: Node,

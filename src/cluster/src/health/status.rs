@@ -30,9 +30,9 @@ use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::health::availability::{Availability, BetterPeer};
 use crate::health::health_metrics;
-use crate::health::service_level::Condition;
 use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOTERS_TARGET, VIEW_TIMEOUT};
 use crate::membership::{change_error, unknown_node};
+use crate::service_level::Condition;
 
 pub(crate) const RESUME_REMEDY: &str =
     r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
