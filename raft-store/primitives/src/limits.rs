@@ -220,7 +220,7 @@ pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 pub const SNAPSHOT_UNFLUSHED_BYTES_MAX: usize = 2 << 20;
 /// The number of sled databases that stay open at startup between being inspected and being read. Each uses
 /// about 80 file descriptors.
-pub const SNAPSHOT_VOLUMES_OPEN: usize = 4;
+pub const SNAPSHOT_DATABASES_OPEN: usize = 4;
 /// A snapshot reader buffers at most 1/N of the snapshot's bytes, in addition to the decoded data.
 pub const SNAPSHOT_READ_BUFFER_DIVISOR: usize = 8;
 /// The bytes that a snapshot reader may buffer, however small the snapshot is.

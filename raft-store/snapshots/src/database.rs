@@ -7,13 +7,13 @@
 //!
 //! It works around these problems:
 //! - sled keeps every leaf it has written in memory until the database is reopened (`max_unflushed_epoch` is
-//!   never cleared, so the leaf is never evicted). After its first error it fails every call. `Volume`
-//!   handles both by reopening.
+//!   never cleared, so the leaf is never evicted). After its first error it fails every call.
+//!   `SnapshotDatabase` handles both by reopening.
 //! - sled's background flusher aborts the process when the disk fails. It is disabled; this code flushes and
 //!   receives the error.
 //! - A failed flush is never marked complete, so the next one hangs forever. Dropping a `Db` flushes, as do
 //!   dropping an iterator and opening a database. After a failure the `Db` is therefore leaked with `forget`,
-//!   which keeps its file locks (the volume is then reopened from hard links). Iterators are used only when
+//!   which keeps its file locks (the database is then reopened from hard links). Iterators are used only when
 //!   there are no unflushed writes. sled's leaf relocation is disabled, so their flush writes nothing and
 //!   cannot fail.
 //! - A `Db` is not `Sync`, but can be cloned. Clones flush when dropped, so they are all dropped at once.
@@ -53,8 +53,8 @@ type Db = sled::Db<LEAF_FANOUT>;
 pub(crate) type Pairs = Vec<(Bytes, Bytes)>;
 
 /// An open, ordered map of byte strings. After an error its results are not valid any more. The caller then
-/// abandons it ([`Database::abandon`]) and opens it again.
-pub(crate) trait Database: Send + Sync {
+/// abandons it ([`DatabaseHandle::abandon`]) and opens it again.
+pub(crate) trait DatabaseHandle: Send + Sync {
     /// Returns the value of `key`. Several threads may call this at once.
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
     /// Returns all pairs whose keys begin with `prefix`. Must not be called while writes wait to be flushed.
@@ -141,7 +141,7 @@ fn catch_panic<T>(operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     })
 }
 
-impl Database for Sled {
+impl DatabaseHandle for Sled {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.with(|db| Ok(db.get(key)?.map(Bytes::from_owner)))
     }

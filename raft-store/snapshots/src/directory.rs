@@ -1,4 +1,7 @@
-//! The snapshot store's directory and the layout of its volumes.
+//! The snapshot store's directory, which has one subdirectory for each sled database.
+//!
+//! A subdirectory is named `volume-NUMBER.GENERATION`. The generation increases when a database has to be
+//! opened again although a failed sled instance, which cannot be closed, still has its file locks.
 //!
 //! ```text
 //! snapshots/LOCK             locked while the store is open
@@ -25,8 +28,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 
 use crate::Result;
-use crate::database::{Database, SPAWN_LOCK, Sled};
-use crate::disk::VolumeBackend;
+use crate::database::{DatabaseHandle, SPAWN_LOCK, Sled};
+use crate::disk::DatabaseBackend;
 use crate::error::SnapshotError;
 
 const PREFIX: &str = "volume-";
@@ -50,10 +53,10 @@ const LOCK_TRIES_MAX: u32 = 10_000;
 /// The number of attempts to link all files of a directory that is changing concurrently.
 const LINK_TRIES_MAX: u32 = 100;
 
-/// A locked directory that stores volumes.
+/// A locked directory that stores databases.
 pub(crate) struct SnapshotDir {
     root: PathBuf,
-    /// The generation suffix of each volume's directory, incremented each time the volume is hard-linked.
+    /// The generation suffix of each database's directory, incremented each time the database is hard-linked.
     links: Mutex<BTreeMap<u64, u32>>,
     corrupt_before: Mutex<Vec<PathBuf>>,
     _lock: File,
@@ -69,45 +72,45 @@ impl SnapshotDir {
         if !try_lock(&lock).map_err(context)? {
             return Err(SnapshotError::InUse(root.to_owned()));
         }
-        // A volume may have been renamed just before a crash. Sync first, so that a later power loss cannot
+        // A database may have been renamed just before a crash. Sync first, so that a later power loss cannot
         // restore the old name for a directory that is partly deleted below.
         sync(root).map_err(context)?;
-        let links = Mutex::new(scan_volumes(root).map_err(context)?);
+        let links = Mutex::new(scan_databases(root).map_err(context)?);
         let corrupt = entries(root).map_err(context)?.into_iter().filter(|(_, name)| name.ends_with(CORRUPT));
         let corrupt_before = Mutex::new(corrupt.map(|(path, _)| path).collect());
         Ok(Self { root: root.to_owned(), links, corrupt_before, _lock: lock })
     }
 
-    fn path(&self, volume: u64) -> PathBuf {
-        let links = self.links.lock().get(&volume).copied().unwrap_or(1);
-        self.root.join(format!("{PREFIX}{volume}.{links}"))
+    fn path(&self, number: u64) -> PathBuf {
+        let links = self.links.lock().get(&number).copied().unwrap_or(1);
+        self.root.join(format!("{PREFIX}{number}.{links}"))
     }
 
-    fn try_open(&self, volume: u64) -> io::Result<Sled> {
-        let path = self.path(volume);
+    fn try_open(&self, number: u64) -> io::Result<Sled> {
+        let path = self.path(number);
         if !path.exists() {
-            let unfinished = self.unfinished(volume)?;
+            let unfinished = self.unfinished(number)?;
             Box::new(Sled::open(&unfinished)?).close()?;
             self.finish(&unfinished, &path)?;
         } else if !try_lock(&File::open(&path)?)? {
-            // The volume is still locked. This process has the store's lock, so the holder must be a database
+            // The database is still locked. This process has the store's lock, so the holder must be a handle
             // that it left open after a failure. Hard-link the files into a new directory and open that.
-            let unfinished = self.unfinished(volume)?;
+            let unfinished = self.unfinished(number)?;
             link(&path, &unfinished)?;
-            let links = self.links.lock().get(&volume).copied().unwrap_or(1) + 1;
-            self.finish(&unfinished, &self.root.join(format!("{PREFIX}{volume}.{links}")))?;
-            self.links.lock().insert(volume, links);
+            let links = self.links.lock().get(&number).copied().unwrap_or(1) + 1;
+            self.finish(&unfinished, &self.root.join(format!("{PREFIX}{number}.{links}")))?;
+            self.links.lock().insert(number, links);
             fs::remove_dir_all(path)?;
         }
-        let path = self.path(volume);
+        let path = self.path(number);
         check_version(&path.join(COOKIE))?;
         ensure_metadata_log(&path.join(METADATA))?;
         Sled::open(&path)
     }
 
-    /// Returns the temporary path used to create or remove a volume, after deleting anything already there.
-    fn unfinished(&self, volume: u64) -> io::Result<PathBuf> {
-        let path = self.root.join(format!("{PREFIX}{volume}{UNFINISHED}"));
+    /// Returns the temporary path used to create or remove a database, after deleting anything already there.
+    fn unfinished(&self, number: u64) -> io::Result<PathBuf> {
+        let path = self.root.join(format!("{PREFIX}{number}{UNFINISHED}"));
         remove_if_exists(&path)?;
         Ok(path)
     }
@@ -137,23 +140,23 @@ impl SnapshotDir {
     }
 }
 
-impl VolumeBackend for SnapshotDir {
-    fn volumes(&self) -> Result<Vec<u64>> {
+impl DatabaseBackend for SnapshotDir {
+    fn databases(&self) -> Result<Vec<u64>> {
         Ok(self.links.lock().keys().copied().collect())
     }
 
-    fn open(&self, volume: u64) -> Result<Box<dyn Database>> {
-        let opened = match self.try_open(volume) {
+    fn open(&self, number: u64) -> Result<Box<dyn DatabaseHandle>> {
+        let opened = match self.try_open(number) {
             Err(error)
                 if crate::error::is_full(&error) && fs::remove_file(self.root.join(RESERVE)).is_ok() =>
             {
-                self.try_open(volume)
+                self.try_open(number)
             }
             opened => opened,
         };
-        let context = || format!("opening {}", self.path(volume).display());
+        let context = || format!("opening {}", self.path(number).display());
         let opened = opened.map_err(|error| SnapshotError::failed(context(), error))?;
-        self.links.lock().entry(volume).or_insert(1);
+        self.links.lock().entry(number).or_insert(1);
         // A missing reserve file is harmless until the next startup on a full disk, which fails.
         if let Err(error) = self.ensure_reserve() {
             tracing::debug!(%error, "cannot create the snapshot reserve file; the next startup needs free disk space");
@@ -161,37 +164,37 @@ impl VolumeBackend for SnapshotDir {
         Ok(Box::new(opened))
     }
 
-    fn empty(&self, volume: u64) -> io::Result<()> {
-        let path = self.path(volume);
+    fn empty(&self, number: u64) -> io::Result<()> {
+        let path = self.path(number);
         if !path.exists() {
             return Ok(());
         }
-        // The volume is renamed first, and durably, because it must never be found with only some of its
+        // The database is renamed first, and durably, because it must never be found with only some of its
         // files.
-        let unfinished = self.unfinished(volume)?;
+        let unfinished = self.unfinished(number)?;
         fs::rename(path, &unfinished)?;
         sync(&self.root)?;
         entries(&unfinished.join(SLABS))?.into_iter().try_for_each(|(path, _)| File::create(path).map(drop))
     }
 
-    fn remove(&self, volume: u64) -> io::Result<()> {
-        self.unfinished(volume)?;
-        self.links.lock().remove(&volume);
+    fn remove(&self, number: u64) -> io::Result<()> {
+        self.unfinished(number)?;
+        self.links.lock().remove(&number);
         Ok(())
     }
 
-    fn quarantine(&self, volume: u64) -> Result<String> {
-        let destination = self.root.join(format!("{PREFIX}{volume}{CORRUPT}"));
+    fn quarantine(&self, number: u64) -> Result<String> {
+        let destination = self.root.join(format!("{PREFIX}{number}{CORRUPT}"));
         let move_there = || {
             for path in std::mem::take(&mut *self.corrupt_before.lock()) {
                 fs::remove_dir_all(path)?;
             }
-            fs::rename(self.path(volume), &destination)?;
+            fs::rename(self.path(number), &destination)?;
             sync(&self.root)
         };
         move_there()
             .map_err(|error| SnapshotError::failed(format!("creating {}", destination.display()), error))?;
-        self.links.lock().remove(&volume);
+        self.links.lock().remove(&number);
         Ok(destination.display().to_string())
     }
 
@@ -240,24 +243,24 @@ fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     fs::read_dir(dir)?.map(|entry| Ok(named(entry?))).collect()
 }
 
-/// Returns the existing volumes with their latest generation, and removes all their other directories.
-fn scan_volumes(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
-    let mut volumes: BTreeMap<u64, u32> = BTreeMap::new();
+/// Returns the existing databases with their latest generation, and removes all their other directories.
+fn scan_databases(root: &Path) -> io::Result<BTreeMap<u64, u32>> {
+    let mut databases: BTreeMap<u64, u32> = BTreeMap::new();
     let numbers = |name: &str| -> Option<(u64, u32)> {
-        let (volume, links) = name.strip_prefix(PREFIX)?.split_once('.')?;
-        Some((volume.parse().ok()?, links.parse().ok()?))
+        let (number, links) = name.strip_prefix(PREFIX)?.split_once('.')?;
+        Some((number.parse().ok()?, links.parse().ok()?))
     };
     let all = entries(root)?;
-    for (volume, links) in all.iter().filter_map(|(_, name)| numbers(name)) {
-        let highest = volumes.entry(volume).or_default();
+    for (number, links) in all.iter().filter_map(|(_, name)| numbers(name)) {
+        let highest = databases.entry(number).or_default();
         *highest = links.max(*highest);
     }
     for (path, name) in all.iter().filter(|(_, name)| name.starts_with(PREFIX) && !name.ends_with(CORRUPT)) {
-        if numbers(name).is_none_or(|(volume, links)| volumes.get(&volume) != Some(&links)) {
+        if numbers(name).is_none_or(|(number, links)| databases.get(&number) != Some(&links)) {
             fs::remove_dir_all(path)?;
         }
     }
-    Ok(volumes)
+    Ok(databases)
 }
 
 fn bytes_in(path: &Path) -> io::Result<u64> {

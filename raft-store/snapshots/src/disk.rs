@@ -1,4 +1,4 @@
-//! The disk-level state that all snapshot volumes share: the storage backend, free space, and permanent
+//! The disk-level state that all snapshot databases share: the storage backend, free space, and permanent
 //! failure.
 
 use std::io;
@@ -10,41 +10,42 @@ use parking_lot::Mutex;
 use quorate_primitives::limits::{SNAPSHOT_ABANDONED_MAX, SNAPSHOT_UNFLUSHED_BYTES_MAX};
 
 use crate::Result;
-use crate::database::Database;
+use crate::database::DatabaseHandle;
 use crate::disk_full::FreeSpace;
 use crate::error::SnapshotError;
 use crate::limits::SnapshotLimits;
 
-/// The memory limits are halved each time a database is abandoned, at most this many times.
+/// A database that is abandoned after a failed write leaks its memory. The memory limits are therefore halved
+/// each time, so that the next leak is smaller, but at most this many times.
 const HALVINGS_MAX: u32 = 3;
 
-/// A storage backend for numbered volumes: a real directory, or an in-memory disk with fault injection.
-pub(crate) trait VolumeBackend: Send + Sync {
-    /// Returns the numbers of the existing volumes, in order.
-    fn volumes(&self) -> Result<Vec<u64>>;
-    /// Opens a volume, and creates it if necessary. It contains everything that was flushed, and nothing that
-    /// was not.
-    fn open(&self, volume: u64) -> Result<Box<dyn Database>>;
-    /// Removes a volume from the list of volumes and frees the space of its chunks. Its database may still be
-    /// open or abandoned.
-    fn empty(&self, volume: u64) -> io::Result<()>;
-    /// Removes what is left of a volume that was emptied.
-    fn remove(&self, volume: u64) -> io::Result<()>;
-    /// Moves a corrupt volume aside for inspection, and returns its new location.
-    fn quarantine(&self, volume: u64) -> Result<String>;
+/// A storage backend for numbered databases: a real directory, or an in-memory disk with fault injection.
+pub(crate) trait DatabaseBackend: Send + Sync {
+    /// Returns the numbers of the existing databases, in order.
+    fn databases(&self) -> Result<Vec<u64>>;
+    /// Opens a database, and creates it if necessary. It contains everything that was flushed, and nothing
+    /// that was not.
+    fn open(&self, number: u64) -> Result<Box<dyn DatabaseHandle>>;
+    /// Removes a database from the list of databases and frees the space of its chunks. Its handle may still
+    /// be open or abandoned.
+    fn empty(&self, number: u64) -> io::Result<()>;
+    /// Removes what is left of a database that was emptied.
+    fn remove(&self, number: u64) -> io::Result<()>;
+    /// Moves a corrupt database aside for inspection, and returns its new location.
+    fn quarantine(&self, number: u64) -> Result<String>;
     /// Returns the free bytes on the disk, or `None` if unknown.
     fn free(&self) -> Option<u64>;
     /// Allocates `bytes` on the disk and frees them again. Fails if there is not enough space.
     fn probe_space(&self, bytes: u64) -> io::Result<()>;
-    /// Returns the size in bytes of all volumes' files.
+    /// Returns the size in bytes of all databases' files.
     fn bytes(&self) -> io::Result<u64>;
     /// Returns the backend's name, for error messages.
     fn name(&self) -> String;
 }
 
-/// The state that all volumes of a store share.
+/// The state that all databases of a store share.
 pub(crate) struct SnapshotDisk {
-    pub(crate) backend: Box<dyn VolumeBackend>,
+    pub(crate) backend: Box<dyn DatabaseBackend>,
     pub(crate) limits: SnapshotLimits,
     pub(crate) free_space: FreeSpace,
     /// The error that permanently disabled the store's reads and writes, if any.
@@ -54,14 +55,14 @@ pub(crate) struct SnapshotDisk {
     abandoned: AtomicU32,
     /// The written bytes that open databases keep in memory.
     pub(crate) resident: AtomicUsize,
-    /// The bytes that they have read, which they keep too.
+    /// The bytes that open databases have read, which sled also keeps in memory.
     pub(crate) cached: AtomicUsize,
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) injected: Mutex<(u32, io::ErrorKind)>,
 }
 
 impl SnapshotDisk {
-    pub(crate) fn new(backend: Box<dyn VolumeBackend>, limits: SnapshotLimits) -> Self {
+    pub(crate) fn new(backend: Box<dyn DatabaseBackend>, limits: SnapshotLimits) -> Self {
         Self {
             backend,
             limits,

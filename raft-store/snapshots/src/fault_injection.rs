@@ -15,10 +15,10 @@ use quorate_primitives::power_loss::TestRng;
 use crate::Result;
 #[cfg(any(test, feature = "simulation"))]
 use crate::SnapshotStore;
-use crate::database::{Database, Pairs};
-use crate::disk::VolumeBackend;
+use crate::database::{DatabaseHandle, Pairs};
+use crate::disk::DatabaseBackend;
 
-/// The number of a volume, and a key in it.
+/// The number of a database, and a key in it.
 type Key = (u64, Vec<u8>);
 
 /// The way in which a flush fails.
@@ -34,7 +34,7 @@ pub enum FlushFault {
 pub(crate) struct MemoryDiskState {
     /// The data that a crash would leave.
     pub(crate) durable: BTreeMap<Key, Bytes>,
-    volumes: BTreeSet<u64>,
+    databases: BTreeSet<u64>,
     /// The capacity for values in bytes, if limited.
     capacity: Option<u64>,
     /// Whether the disk reports its free space. Otherwise the free space is unknown.
@@ -72,7 +72,7 @@ impl FaultySnapshots {
         Self(Arc::new(Mutex::new(MemoryDiskState {
             durable,
             corrupt,
-            volumes: disk.volumes.clone(),
+            databases: disk.databases.clone(),
             ..MemoryDiskState::default()
         })))
     }
@@ -139,36 +139,36 @@ impl FaultySnapshots {
     }
 }
 
-impl VolumeBackend for FaultySnapshots {
-    fn volumes(&self) -> Result<Vec<u64>> {
-        Ok(self.0.lock().volumes.iter().copied().collect())
+impl DatabaseBackend for FaultySnapshots {
+    fn databases(&self) -> Result<Vec<u64>> {
+        Ok(self.0.lock().databases.iter().copied().collect())
     }
 
-    fn open(&self, volume: u64) -> Result<Box<dyn Database>> {
+    fn open(&self, number: u64) -> Result<Box<dyn DatabaseHandle>> {
         let mut disk = self.0.lock();
         disk.opened += 1;
-        disk.volumes.insert(volume);
-        disk.unflushed.retain(|((of, _), _)| *of != volume);
-        Ok(Box::new(OpenDatabase { disk: self.0.clone(), volume, failed: AtomicBool::new(false) }))
+        disk.databases.insert(number);
+        disk.unflushed.retain(|((of, _), _)| *of != number);
+        Ok(Box::new(FaultyDatabase { disk: self.0.clone(), number, failed: AtomicBool::new(false) }))
     }
 
-    fn empty(&self, volume: u64) -> io::Result<()> {
+    fn empty(&self, number: u64) -> io::Result<()> {
         let mut disk = self.0.lock();
         if !disk.power.operate() {
             return Err(io::Error::other("no power"));
         }
-        disk.durable.retain(|(of, _), _| *of != volume);
-        disk.volumes.remove(&volume);
+        disk.durable.retain(|(of, _), _| *of != number);
+        disk.databases.remove(&number);
         Ok(())
     }
 
-    fn remove(&self, volume: u64) -> io::Result<()> {
-        self.0.lock().durable.retain(|(of, _), _| *of != volume);
+    fn remove(&self, number: u64) -> io::Result<()> {
+        self.0.lock().durable.retain(|(of, _), _| *of != number);
         Ok(())
     }
 
-    fn quarantine(&self, volume: u64) -> Result<String> {
-        self.empty(volume)
+    fn quarantine(&self, number: u64) -> Result<String> {
+        self.empty(number)
             .map_err(|error| crate::SnapshotError::failed("setting aside".to_owned(), error))?;
         Ok("nowhere".to_owned())
     }
@@ -199,13 +199,13 @@ impl VolumeBackend for FaultySnapshots {
 }
 
 /// An open database.
-struct OpenDatabase {
+struct FaultyDatabase {
     disk: Arc<Mutex<MemoryDiskState>>,
-    volume: u64,
+    number: u64,
     failed: AtomicBool,
 }
 
-impl OpenDatabase {
+impl FaultyDatabase {
     fn fail<T>(&self, kind: io::ErrorKind) -> io::Result<T> {
         self.failed.store(true, Ordering::Relaxed);
         Err(io::Error::new(kind, "injected"))
@@ -227,11 +227,11 @@ fn countdown<T: Copy>(fault: &mut Option<(u32, T)>) -> Option<T> {
     None
 }
 
-impl Database for OpenDatabase {
+impl DatabaseHandle for FaultyDatabase {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.check()?;
         let disk = self.disk.lock();
-        let key = (self.volume, key.to_vec());
+        let key = (self.number, key.to_vec());
         if disk.corrupt.contains(&key) {
             return self.fail(io::ErrorKind::InvalidData);
         }
@@ -243,9 +243,9 @@ impl Database for OpenDatabase {
     fn pairs(&self, prefix: &[u8]) -> io::Result<Pairs> {
         let keys = {
             let disk = self.disk.lock();
-            assert!(!disk.unflushed.iter().any(|((of, _), _)| *of == self.volume), "not flushed");
-            let from = disk.durable.range((self.volume, prefix.to_vec())..);
-            let here = from.take_while(|((of, key), _)| *of == self.volume && key.starts_with(prefix));
+            assert!(!disk.unflushed.iter().any(|((of, _), _)| *of == self.number), "not flushed");
+            let from = disk.durable.range((self.number, prefix.to_vec())..);
+            let here = from.take_while(|((of, key), _)| *of == self.number && key.starts_with(prefix));
             here.map(|((_, key), _)| key.clone()).collect::<Vec<_>>()
         };
         keys.into_iter().map(|key| Ok((key.clone().into(), self.get(&key)?.unwrap_or_default()))).collect()
@@ -255,7 +255,7 @@ impl Database for OpenDatabase {
         self.check()?;
         let mut disk = self.disk.lock();
         let power_lost = !disk.power.operate();
-        let key = (self.volume, key.to_vec());
+        let key = (self.number, key.to_vec());
         let corruption = disk.corrupt.contains(&key).then_some(io::ErrorKind::InvalidData);
         let fault =
             countdown(&mut disk.write_fault).or(power_lost.then_some(io::ErrorKind::Other)).or(corruption);
@@ -269,7 +269,7 @@ impl Database for OpenDatabase {
     fn flush(&mut self) -> io::Result<()> {
         self.check()?;
         let mut disk = self.disk.lock();
-        let pending: Vec<_> = disk.unflushed.extract_if(.., |((of, _), _)| *of == self.volume).collect();
+        let pending: Vec<_> = disk.unflushed.extract_if(.., |((of, _), _)| *of == self.number).collect();
         let bytes: u64 = pending.iter().map(|(_, value)| value.len() as u64).sum();
         let full = disk.capacity.is_some_and(|capacity| disk.used() + bytes > capacity && bytes > 0);
         let power_lost = !disk.power.operate();

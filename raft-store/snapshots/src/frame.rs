@@ -3,10 +3,10 @@
 //! A key is a kind byte followed by big-endian numbers. The few small records sort before the chunks, so
 //! startup reads no chunks.
 //!
-//! All data is sealed: it begins with a magic number, the format version and a CRC32 of everything. A chunk's
-//! frame includes its group, snapshot and index, so a chunk stored under the wrong key or sent out of order
-//! is detected just like a bit flip. A missing piece of a long frame is detected too, because the checksum
-//! covers all pieces.
+//! Every chunk and record is *sealed*: it begins with a magic number, the format version and a CRC32 of
+//! everything. A chunk's frame includes its group, snapshot and index, so a chunk stored under the wrong key
+//! or sent out of order is detected just like a bit flip. A missing piece of a long frame is detected too,
+//! because the checksum covers all pieces.
 
 use bytes::Bytes;
 use quorate_primitives::GroupId;

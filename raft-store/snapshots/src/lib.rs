@@ -10,9 +10,8 @@
 //!   snapshots are unaffected.
 //! - Memory usage is bounded regardless of snapshot size.
 //!
-//! In this crate, a *volume* is one of these sled databases, and never a disk. A volume is append-only, and
-//! is deleted when its snapshot is neither current nor in use. No database lives long, so any problem in one
-//! is temporary.
+//! A database is append-only, and is deleted when its snapshot is neither current nor in use. No database
+//! lives long, so any problem in one is temporary.
 //!
 //! Chunks are opaque bytes: the store knows neither their format nor openraft.
 //!
@@ -31,9 +30,9 @@ pub mod fault_injection;
 mod frame;
 mod limits;
 mod snapshot;
+mod snapshot_database;
 #[cfg(test)]
 mod tests;
-mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -42,15 +41,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use directory::SnapshotDir;
-use disk::{SnapshotDisk, VolumeBackend};
+use disk::{DatabaseBackend, SnapshotDisk};
 pub use error::{CorruptReason, SnapshotError};
 use frame::StoreChange;
 pub use limits::{SnapshotLimits, disk_bytes_for};
 use parking_lot::Mutex;
 use quorate_primitives::GroupId;
-use quorate_primitives::limits::SNAPSHOT_VOLUMES_OPEN;
+use quorate_primitives::limits::SNAPSHOT_DATABASES_OPEN;
 pub use snapshot::{LastIncluded, SnapshotMetadata, SnapshotWriter, StoredSnapshot};
-use volume::Volume;
+use snapshot_database::SnapshotDatabase;
 
 type Result<T> = std::result::Result<T, SnapshotError>;
 
@@ -82,8 +81,10 @@ struct SnapshotRecord {
 /// The last change of a group's current snapshot, and the sled database that recorded it.
 #[derive(Debug, Clone)]
 struct CurrentSnapshot {
+    /// The sequence number of the change. A later change of the group has a greater one.
     order: u64,
-    volume: u64,
+    /// The number of the database.
+    database: u64,
     /// The current snapshot, or `None` if it was removed.
     record: Option<Arc<SnapshotRecord>>,
 }
@@ -104,7 +105,7 @@ struct StoreShared {
 
 #[derive(Default)]
 struct StoreState {
-    volumes: BTreeMap<u64, Arc<Volume>>,
+    databases: BTreeMap<u64, Arc<SnapshotDatabase>>,
     current: BTreeMap<GroupId, CurrentSnapshot>,
     /// The snapshots known to be corrupt. They stay here until their group has a newer one.
     corrupt: BTreeSet<SnapshotId>,
@@ -147,25 +148,25 @@ impl SnapshotStore {
         Self::open_at(Box::new(disk.clone()), SnapshotLimits::default())
     }
 
-    fn open_at(backend: Box<dyn VolumeBackend>, limits: SnapshotLimits) -> Result<Self> {
+    fn open_at(backend: Box<dyn DatabaseBackend>, limits: SnapshotLimits) -> Result<Self> {
         let disk = Arc::new(SnapshotDisk::new(backend, limits));
         let mut state = StoreState::default();
 
-        for number in disk.backend.volumes()? {
-            let volume = Volume::new(number, disk.clone());
-            match volume.changes() {
+        for number in disk.backend.databases()? {
+            let database = SnapshotDatabase::new(number, disk.clone());
+            match database.changes() {
                 Ok(changes) => {
-                    if state.volumes.len() >= SNAPSHOT_VOLUMES_OPEN {
-                        volume.close_if_flushed()?;
+                    if state.databases.len() >= SNAPSHOT_DATABASES_OPEN {
+                        database.close_if_flushed()?;
                     }
                     for change in changes {
                         state.recover_change(number, change);
                     }
-                    state.volumes.insert(number, Arc::new(volume));
+                    state.databases.insert(number, Arc::new(database));
                 }
                 Err(error) if error.is_corruption() => {
                     let moved_to = disk.backend.quarantine(number)?;
-                    tracing::error!(%error, moved_to, "quarantined a corrupt snapshot volume; state that is not in the log will be \
+                    tracing::error!(%error, moved_to, "quarantined a corrupt snapshot database; state that is not in the log will be \
                          fetched from peers");
                 }
                 Err(error) => return Err(error),
@@ -195,7 +196,7 @@ impl SnapshotStore {
         checked.map_err(|error| error.with_context(format_args!("beginning a snapshot of group {group}")))?;
         self.sweep_best_effort();
         let id = SnapshotId { group, sequence: self.0.next_sequence() };
-        Ok(SnapshotWriter::new(self.clone(), id, self.0.new_volume()))
+        Ok(SnapshotWriter::new(self.clone(), id, self.0.new_database()))
     }
 
     /// Durably makes `snapshot` its group's current one. Returns `false` if the group already has a newer
@@ -253,8 +254,8 @@ impl SnapshotStore {
     pub fn current(&self, group: GroupId) -> Option<StoredSnapshot> {
         let state = self.0.state.lock();
         let current = state.current.get(&group)?;
-        let volume = state.volumes.get(&current.volume)?.clone();
-        Some(StoredSnapshot::new(self.clone(), current.record.clone()?, Some(volume)))
+        let database = state.databases.get(&current.database)?.clone();
+        Some(StoredSnapshot::new(self.clone(), current.record.clone()?, Some(database)))
     }
 
     /// Returns whether `group` needs a new snapshot because its current one is corrupt, or was removed for
@@ -294,8 +295,8 @@ impl SnapshotStore {
         let removed = {
             let _changing = self.0.change_lock.lock();
             // An older snapshot may still be in use, and must not become current again after a crash.
-            let is_recorded = self.0.state.lock().volumes_of(group) > 0;
-            if is_recorded { self.0.change(group, None, &self.0.new_volume()) } else { Ok(()) }
+            let is_recorded = self.0.state.lock().databases_of(group) > 0;
+            if is_recorded { self.0.change(group, None, &self.0.new_database()) } else { Ok(()) }
         };
         removed
             .map_err(|error| error.with_context(format_args!("removing the snapshot of group {group}")))?;
@@ -313,16 +314,16 @@ impl SnapshotStore {
     pub fn sweep(&self) -> Result<()> {
         let _changing = self.0.change_lock.lock();
         loop {
-            let Some(volume) = self.0.state.lock().obsolete_volume() else { break };
-            volume.remove()?;
+            let Some(database) = self.0.state.lock().obsolete_database() else { break };
+            database.remove()?;
             let mut state = self.0.state.lock();
-            state.volumes.remove(&volume.number());
-            state.current.retain(|_, current| current.volume != volume.number());
+            state.databases.remove(&database.number());
+            state.current.retain(|_, current| current.database != database.number());
         }
-        let volumes: Vec<_> = self.0.state.lock().volumes.values().cloned().collect();
-        // An idle volume has exactly two references: the store's and the one in `volumes`.
-        let mut idle = volumes.iter().filter(|volume| Arc::strong_count(volume) == 2);
-        idle.try_for_each(|volume| volume.close_if_flushed())
+        let databases: Vec<_> = self.0.state.lock().databases.values().cloned().collect();
+        // An idle database has exactly two references: the store's and the one in `databases`.
+        let mut idle = databases.iter().filter(|database| Arc::strong_count(database) == 2);
+        idle.try_for_each(|database| database.close_if_flushed())
     }
 
     /// Sweeps and only logs errors, since failing to free space should not fail the caller.
@@ -360,29 +361,29 @@ impl SnapshotStore {
 }
 
 impl StoreState {
-    /// Returns the number of volumes that may contain a record about `group`.
-    fn volumes_of(&self, group: GroupId) -> usize {
-        self.volumes.values().filter(|volume| volume.group() == Some(group)).count()
+    /// Returns the number of databases that may contain a record about `group`.
+    fn databases_of(&self, group: GroupId) -> usize {
+        self.databases.values().filter(|database| database.group() == Some(group)).count()
     }
 
-    /// Returns a volume that has no reader or writer, and contains neither a current snapshot nor the record
-    /// that hides a removed one.
-    fn obsolete_volume(&self) -> Option<Arc<Volume>> {
+    /// Returns a database that has no reader or writer, and contains neither a current snapshot nor the
+    /// record that hides a removed one.
+    fn obsolete_database(&self) -> Option<Arc<SnapshotDatabase>> {
         let is_needed = |number: u64| {
             self.current.iter().any(|(&group, current)| {
-                current.volume == number && (current.record.is_some() || self.volumes_of(group) > 1)
+                current.database == number && (current.record.is_some() || self.databases_of(group) > 1)
             })
         };
-        self.volumes
+        self.databases
             .values()
-            .find(|volume| Arc::strong_count(volume) == 1 && !is_needed(volume.number()))
+            .find(|database| Arc::strong_count(database) == 1 && !is_needed(database.number()))
             .cloned()
     }
 
-    /// Applies a change read from a volume at startup. The latest change of each group wins.
-    fn recover_change(&mut self, volume: u64, StoreChange { order, group, record }: StoreChange) {
+    /// Applies a change read from a database at startup. The latest change of each group wins.
+    fn recover_change(&mut self, database: u64, StoreChange { order, group, record }: StoreChange) {
         if self.current.get(&group).is_none_or(|current| current.order < order) {
-            self.current.insert(group, CurrentSnapshot { order, volume, record: record.map(Arc::new) });
+            self.current.insert(group, CurrentSnapshot { order, database, record: record.map(Arc::new) });
         }
     }
 }
@@ -392,18 +393,18 @@ impl StoreShared {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn new_volume(&self) -> Arc<Volume> {
+    fn new_database(&self) -> Arc<SnapshotDatabase> {
         let mut state = self.state.lock();
-        let number = state.volumes.keys().next_back().map_or(1, |last| last + 1);
-        let volume = Arc::new(Volume::new(number, self.disk.clone()));
-        state.volumes.insert(number, volume.clone());
-        volume
+        let number = state.databases.keys().next_back().map_or(1, |last| last + 1);
+        let database = Arc::new(SnapshotDatabase::new(number, self.disk.clone()));
+        state.databases.insert(number, database.clone());
+        database
     }
 
     fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {
         let record = &snapshot.record;
         let id = snapshot.id();
-        let Some(volume) = &snapshot.volume else { return Ok(false) };
+        let Some(database) = &snapshot.database else { return Ok(false) };
         let state = self.state.lock();
         if let Some(old) = state.current.get(&id.group).and_then(|current| current.record.as_ref()) {
             if old.id == id {
@@ -417,20 +418,25 @@ impl StoreShared {
             return Err(SnapshotError::Lost(id));
         }
         drop(state);
-        let changed = self.change(id.group, Some(record), volume);
+        let changed = self.change(id.group, Some(record), database);
         changed.map_err(|error| error.with_context(format_args!("making {id} current")))?;
         Ok(true)
     }
 
     /// Durably records a change of the group's current snapshot. The record goes to the same sled database as
     /// the snapshot's chunks, so that both exist or neither does.
-    fn change(&self, group: GroupId, record: Option<&Arc<SnapshotRecord>>, volume: &Volume) -> Result<()> {
+    fn change(
+        &self,
+        group: GroupId,
+        record: Option<&Arc<SnapshotRecord>>,
+        database: &SnapshotDatabase,
+    ) -> Result<()> {
         let order = self.next_sequence();
-        volume.record(&StoreChange { order, group, record: record.map(|record| (**record).clone()) })?;
+        database.record(&StoreChange { order, group, record: record.map(|record| (**record).clone()) })?;
         let mut state = self.state.lock();
         state
             .current
-            .insert(group, CurrentSnapshot { order, volume: volume.number(), record: record.cloned() });
+            .insert(group, CurrentSnapshot { order, database: database.number(), record: record.cloned() });
         if record.is_some() {
             state.corrupt.retain(|id| id.group != group);
         }

@@ -3,16 +3,16 @@
 /// The resources of a [`SnapshotStore`](crate::SnapshotStore). The default suits a machine with ample memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotLimits {
-    /// The most written bytes that all volumes keep in memory. Beyond this, a volume is closed to free its
-    /// share.
+    /// The most written bytes that all databases keep in memory. Beyond this, a database is closed to free
+    /// its share.
     pub write_cache_bytes: usize,
-    /// The same for the bytes that were read.
+    /// The most bytes from reads that all databases keep in memory.
     pub read_cache_bytes: usize,
     /// The most threads that build a map from one snapshot. There are never more of them than cores.
     pub readers: usize,
-    /// The most snapshots that are loaded at the same time, likewise.
+    /// The most snapshots that are loaded at the same time. There are never more of them than cores.
     pub loads: usize,
-    /// The disk space that snapshots leave free for the metadata of volumes and for the log, in bytes.
+    /// The disk space that snapshots leave free for the metadata of databases and for the log, in bytes.
     pub reserved_bytes: u64,
     /// The part of the free space, as the file system reports it, that is not available to the node.
     pub withheld_bytes: u64,

@@ -15,7 +15,7 @@ use quorate_primitives::limits::{
 use quorate_state::snapshot::SnapshotValidator;
 
 use crate::frame::StoreFrame;
-use crate::volume::Volume;
+use crate::snapshot_database::SnapshotDatabase;
 use crate::{CorruptReason, Result, SnapshotError, SnapshotId, SnapshotRecord, SnapshotStore, frame};
 
 /// A snapshot that is being written. If it is dropped before [`SnapshotWriter::finish`], its data is removed
@@ -25,7 +25,7 @@ pub struct SnapshotWriter {
     id: SnapshotId,
     chunks: u32,
     bytes: u64,
-    volume: Arc<Volume>,
+    database: Arc<SnapshotDatabase>,
     /// The id that the received snapshot has at the node that sends it.
     source: Option<SnapshotId>,
 }
@@ -37,8 +37,8 @@ impl fmt::Debug for SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(crate) fn new(store: SnapshotStore, id: SnapshotId, volume: Arc<Volume>) -> Self {
-        Self { store, id, chunks: 0, bytes: 0, volume, source: None }
+    pub(crate) fn new(store: SnapshotStore, id: SnapshotId, database: Arc<SnapshotDatabase>) -> Self {
+        Self { store, id, chunks: 0, bytes: 0, database, source: None }
     }
 
     /// Returns the id that the snapshot will have.
@@ -95,7 +95,7 @@ impl SnapshotWriter {
         self.chunks = index.checked_add(1).ok_or(SnapshotError::TooLarge(sealed.len()))?;
         self.bytes += sealed.len() as u64;
         for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)) {
-            let written = self.volume.put(id, &frame::piece_key(id, index, piece), bytes);
+            let written = self.database.put(id, &frame::piece_key(id, index, piece), bytes);
             written.map_err(|error| error.with_context(format_args!("chunk {index} of {id}")))?;
         }
         Ok(())
@@ -109,11 +109,11 @@ impl SnapshotWriter {
     /// As for [`Self::put`], if the chunks cannot be flushed to the disk. The snapshot must then be written
     /// again.
     pub fn finish(self, meta: impl Into<SnapshotMetadata>) -> Result<StoredSnapshot> {
-        let flushed = self.volume.flush(self.id);
+        let flushed = self.database.flush(self.id);
         flushed.map_err(|error| error.with_context(format_args!("finishing {}", self.id)))?;
         let record =
             SnapshotRecord { id: self.id, chunks: self.chunks, bytes: self.bytes, meta: meta.into() };
-        Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(self.volume)))
+        Ok(StoredSnapshot::new(self.store, Arc::new(record), Some(self.database)))
     }
 }
 
@@ -124,7 +124,7 @@ pub struct StoredSnapshot {
     pub(crate) store: SnapshotStore,
     pub(crate) record: Arc<SnapshotRecord>,
     /// The sled database with the chunks; `None` if there are no chunks.
-    pub(crate) volume: Option<Arc<Volume>>,
+    pub(crate) database: Option<Arc<SnapshotDatabase>>,
 }
 
 impl fmt::Debug for StoredSnapshot {
@@ -137,9 +137,9 @@ impl StoredSnapshot {
     pub(crate) fn new(
         store: SnapshotStore,
         record: Arc<SnapshotRecord>,
-        volume: Option<Arc<Volume>>,
+        database: Option<Arc<SnapshotDatabase>>,
     ) -> Self {
-        Self { store, record, volume }
+        Self { store, record, database }
     }
 
     /// Returns the id of the snapshot.
@@ -225,10 +225,11 @@ impl StoredSnapshot {
     /// Signals that the caller has finished reading for now. Closes the sled database if no other handle uses
     /// it, which blocks on the disk.
     pub fn close_if_unused(&self) {
-        let Some(volume) = self.volume.as_ref().filter(|volume| Arc::strong_count(volume) == 2) else {
+        let Some(database) = self.database.as_ref().filter(|database| Arc::strong_count(database) == 2)
+        else {
             return;
         };
-        if let Err(error) = volume.close_if_flushed() {
+        if let Err(error) = database.close_if_flushed() {
             tracing::warn!(snapshot = %self.id(), %error, "failed to close the snapshot's database");
         }
     }
@@ -246,8 +247,8 @@ impl StoredSnapshot {
     fn try_read(&self, index: u32) -> Result<(Bytes, StoreFrame)> {
         let id = self.id();
         let missing = || self.corrupt(index, CorruptReason::Missing);
-        let volume = self.volume.as_ref().ok_or_else(missing)?;
-        let sealed = self.read_pieces(volume, index);
+        let database = self.database.as_ref().ok_or_else(missing)?;
+        let sealed = self.read_pieces(database, index);
         let sealed = sealed.map_err(|error| error.with_context(format_args!("chunk {index} of {id}")))?;
         let sealed = sealed.ok_or_else(missing)?;
         let frame = StoreFrame::decode(&sealed).map_err(|reason| self.corrupt(index, reason))?;
@@ -259,13 +260,13 @@ impl StoredSnapshot {
 
     /// Returns the concatenated pieces of a chunk's frame. Only a full-sized piece can be followed by
     /// another.
-    fn read_pieces(&self, volume: &Volume, index: u32) -> Result<Option<Bytes>> {
+    fn read_pieces(&self, database: &SnapshotDatabase, index: u32) -> Result<Option<Bytes>> {
         let cache_bytes_max =
             (self.record.bytes as usize / SNAPSHOT_READ_BUFFER_DIVISOR).max(SNAPSHOT_READ_BUFFER_BYTES_MIN);
         let mut pieces: Vec<Bytes> = Vec::new();
         while pieces.last().is_none_or(|last| last.len() == SNAPSHOT_PIECE_BYTES)
             && let Some(piece) =
-                volume.get(&frame::piece_key(self.id(), index, pieces.len() as u32), cache_bytes_max)?
+                database.get(&frame::piece_key(self.id(), index, pieces.len() as u32), cache_bytes_max)?
         {
             pieces.push(piece);
         }

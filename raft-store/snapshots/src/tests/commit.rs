@@ -35,7 +35,7 @@ fn a_crash_before_the_commit_leaves_the_old_one_current() {
         let store = crashed.open();
         assert_eq!(current(&store, 1).id(), old.id());
         assert_eq!(chunks(&current(&store, 1)), [b"old"]);
-        assert_eq!(volumes(&store), 1, "obsolete volumes are removed");
+        assert_eq!(databases(&store), 1, "obsolete databases are removed");
     }
 }
 
@@ -47,7 +47,7 @@ fn a_crash_after_the_commit_leaves_the_new_one() {
         let new = write_current(&store, 1, 20, &[b"new"]);
         let crashed = backend.crashed();
         let after = crashed.open();
-        assert_eq!((current(&after, 1).id(), volumes(&after)), (new.id(), 1));
+        assert_eq!((current(&after, 1).id(), databases(&after)), (new.id(), 1));
         assert_eq!(chunks(&handle), [large()]);
     }
 }
@@ -62,7 +62,7 @@ fn a_crash_while_writing_leaves_nothing() {
         let crashed = backend.crashed();
         let store = crashed.open();
         assert!(store.current(1).is_none());
-        assert_eq!(volumes(&store), 0);
+        assert_eq!(databases(&store), 0);
     }
 }
 
@@ -78,7 +78,7 @@ fn an_older_snapshot_never_replaces_a_newer_one() {
     }
 }
 
-/// The snapshot that was begun first is committed last, and is in a different volume.
+/// The snapshot that was begun first is committed last, and is in a different database.
 #[test]
 fn last_committed_snapshot_is_current_after_a_crash() {
     for backend in TestBackend::both() {
@@ -103,10 +103,10 @@ fn a_superseded_snapshot_stays_until_its_last_handle_drops() {
         let second = old.clone();
         write_current(&store, 1, 20, &[b"new"]);
         drop(old);
-        assert_eq!(volumes(&store), 2);
+        assert_eq!(databases(&store), 2);
         assert_eq!(chunks(&second), [b"a", &large()[..]]);
         drop(second);
-        assert_eq!(volumes(&store), 1);
+        assert_eq!(databases(&store), 1);
     }
 }
 
@@ -116,7 +116,7 @@ fn unfinished_and_uncommitted_snapshots_are_removed() {
         let store = backend.open();
         store.begin(1).unwrap().put(&large()).unwrap();
         drop(write(&store, 2, 1, &[&large(), b"whole"]));
-        assert_eq!(volumes(&store), 0);
+        assert_eq!(databases(&store), 0);
         assert!(store.disk_bytes().unwrap() < 5 << 20, "no more than the reserve");
     }
 }
@@ -144,11 +144,11 @@ fn removed_snapshot_that_is_still_being_read_does_not_return() {
         let old = write_current(&store, 1, 10, &[b"old"]);
         write_current(&store, 1, 20, &[b"new"]);
         assert!(store.remove(1).unwrap());
-        assert_eq!((volumes(&store), chunks(&old)), (2, vec![b"old".to_vec()]));
+        assert_eq!((databases(&store), chunks(&old)), (2, vec![b"old".to_vec()]));
         let after = backend.crashed().open();
-        assert_eq!((after.groups(), volumes(&after)), (vec![], 0));
+        assert_eq!((after.groups(), databases(&after)), (vec![], 0));
         drop(old);
-        assert_eq!(volumes(&store), 0);
+        assert_eq!(databases(&store), 0);
     }
 }
 

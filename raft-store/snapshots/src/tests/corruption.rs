@@ -10,7 +10,7 @@ fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
 }
 
 fn key(snapshot: &StoredSnapshot, chunk: u32) -> (u64, Vec<u8>) {
-    (snapshot.volume.as_ref().unwrap().number(), frame::piece_key(snapshot.id(), chunk, 0))
+    (snapshot.database.as_ref().unwrap().number(), frame::piece_key(snapshot.id(), chunk, 0))
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn is_intact(backend: &TestBackend, contents: &[&[u8]]) -> bool {
     right
 }
 
-/// Each iteration corrupts two of three volumes. Both are quarantined, replacing those of the previous
+/// Each iteration corrupts two of three databases. Both are quarantined, replacing those of the previous
 /// iteration.
 #[test]
-fn only_corrupt_volumes_are_quarantined() {
+fn only_corrupt_databases_are_quarantined() {
     let backend = TestBackend::dir();
     let TestBackend::Dir(dir) = &backend else { unreachable!() };
     for round in 1..=2 {
@@ -158,15 +158,17 @@ fn only_corrupt_volumes_are_quarantined() {
         for group in 1..=3 {
             drop(write_current(&store, group, round, &[&large(), b"x"]));
         }
-        let corrupt = [1, 2].map(|group| current(&store, group).volume.as_ref().unwrap().number());
+        let corrupt = [1, 2].map(|group| current(&store, group).database.as_ref().unwrap().number());
         assert!(matches!(backend.try_open(), Err(SnapshotError::InUse(_))));
         drop(store);
-        for volume in corrupt {
-            fs::write(dir.path().join(format!("volume-{volume}.1/durability_cookie")), b"garbage").unwrap();
+        for database in corrupt {
+            fs::write(dir.path().join(format!("volume-{database}.1/durability_cookie")), b"garbage").unwrap();
         }
         let store = backend.open();
         assert_eq!(store.groups(), [3]);
-        assert!(corrupt.iter().all(|volume| dir.path().join(format!("volume-{volume}.corrupt")).exists()));
+        assert!(
+            corrupt.iter().all(|database| dir.path().join(format!("volume-{database}.corrupt")).exists())
+        );
         let kept = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
         assert_eq!(kept.filter(|name| name.to_string_lossy().ends_with("corrupt")).count(), 2);
     }

@@ -36,7 +36,7 @@ fn predicted_disk_full_rejects_before_writing() {
 fn repeated_attempts_on_a_full_disk_do_not_disable_the_store() {
     let (_backend, faulty, store) = memory();
     write_current(&store, 1, 10, &[b"old"]);
-    // This closes the volume, which would otherwise consume the first fault.
+    // This closes the database, which would otherwise consume the first fault.
     store.sweep().unwrap();
     faulty.set_capacity(Some(0), true);
     for _ in 0..=SNAPSHOT_ABANDONED_MAX {
@@ -79,7 +79,10 @@ fn failed_commit_that_may_be_durable_keeps_its_chunks() {
         let new = write(&store, 1, 20, &[b"new"]);
         faulty.fail_flush(0, fault);
         assert!(store.commit(&new).unwrap_err().is_retryable());
-        assert!(matches!(store.commit(&new), Err(SnapshotError::Lost(_))), "its volume takes no more");
+        assert!(
+            matches!(store.commit(&new), Err(SnapshotError::Lost(_))),
+            "its database accepts no more writes"
+        );
         assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [expected]);
         drop(new);
         store.sweep().unwrap();
@@ -203,7 +206,7 @@ fn real_database_reopens_after_being_abandoned() {
     let new = write_current(&store, 1, 20, &[b"new"]);
     assert_eq!(store.full(), None);
     drop(old);
-    assert_eq!(volumes(&store), 1);
+    assert_eq!(databases(&store), 1);
     drop((store, new));
     assert_eq!(chunks(&current(&backend.open(), 1)), [b"new"]);
 }

@@ -8,7 +8,7 @@ fn store_with_snapshot() -> (FaultySnapshots, SnapshotStore) {
     let disk = FaultySnapshots::default();
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
-    // This closes the volume, which would otherwise consume a fault.
+    // This closes the database, which would otherwise consume a fault.
     store.sweep().unwrap();
     (disk, store)
 }

@@ -9,12 +9,12 @@ use super::*;
 fn stored_as(chunk: &[u8], kept: impl Fn(u32) -> bool) -> StoredSnapshot {
     let faulty = FaultySnapshots::default();
     let snapshot = write_current(&TestBackend::Memory(faulty.clone()).open(), 1, 10, &[chunk]);
-    let volume = snapshot.volume.as_ref().unwrap().number();
+    let database = snapshot.database.as_ref().unwrap().number();
     let sealed = snapshot.read_raw(0).unwrap();
     let durable = &mut faulty.0.lock().durable;
     durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
     for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).filter(|(piece, _)| kept(*piece)) {
-        durable.insert((volume, frame::piece_key(snapshot.id(), 0, piece)), sealed.slice_ref(bytes));
+        durable.insert((database, frame::piece_key(snapshot.id(), 0, piece)), sealed.slice_ref(bytes));
     }
     snapshot
 }

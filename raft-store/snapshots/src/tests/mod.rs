@@ -108,10 +108,10 @@ fn current(store: &SnapshotStore, group: GroupId) -> StoredSnapshot {
     store.current(group).unwrap()
 }
 
-/// Returns the number of volumes left after a sweep.
-fn volumes(store: &SnapshotStore) -> usize {
+/// Returns the number of databases left after a sweep.
+fn databases(store: &SnapshotStore) -> usize {
     store.sweep().unwrap();
-    store.0.state.lock().volumes.len()
+    store.0.state.lock().databases.len()
 }
 
 /// Returns a chunk large enough to be flushed before its snapshot is finished.

@@ -1,15 +1,15 @@
-//! A volume of the snapshot store: one sled database that contains one snapshot, or the record of its
-//! removal.
+//! The sled database that contains one snapshot, or the record of its removal.
 //!
-//! The database is closed and lazily reopened to work around three sled behaviours:
+//! A [`SnapshotDatabase`] exists for as long as its files do. Its handle, the open sled instance, is closed
+//! and lazily reopened to work around three sled behaviours:
 //! - sled keeps written data in memory until it is reopened. The database is closed when the total for all
-//!   volumes reaches a limit.
+//!   databases reaches a limit.
 //! - sled caches reads in 256 shards and never evicts the last leaf of a shard, which here adds up to a whole
 //!   snapshot. The database is closed periodically during a long read.
 //! - After its first error, sled fails every call. The database is closed after an error, and a failed read
 //!   is retried once under the write lock.
 //!
-//! A database that fails with unflushed writes cannot even be closed. It is abandoned, and the volume accepts
+//! A handle that fails with unflushed writes cannot even be closed. It is abandoned, and the database accepts
 //! no more writes.
 
 use std::io;
@@ -20,35 +20,36 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_primitives::GroupId;
 
-use crate::database::Database;
+use crate::database::DatabaseHandle;
 use crate::disk::SnapshotDisk;
 use crate::error::is_corruption;
 use crate::frame::StoreChange;
 use crate::{Result, SnapshotError, SnapshotId, frame};
 
 /// A database with the chunks and the record of a snapshot.
-pub(crate) struct Volume {
+pub(crate) struct SnapshotDatabase {
     number: u64,
     disk: Arc<SnapshotDisk>,
-    /// The group of the volume's record, once it may have one.
+    /// The group of the database's record, once it may have one.
     group: OnceLock<GroupId>,
     /// The bytes read since the database was opened.
     read: AtomicUsize,
-    state: RwLock<VolumeState>,
+    state: RwLock<DatabaseState>,
 }
 
 #[derive(Default)]
-struct VolumeState {
-    /// The open database. If it is `None`, the next call opens it.
-    database: Option<Box<dyn Database>>,
-    /// Whether the volume accepts no more writes.
+struct DatabaseState {
+    /// The open sled instance. If it is `None`, the next call opens the database.
+    handle: Option<Box<dyn DatabaseHandle>>,
+    /// Whether the database accepts no more writes.
     failed: bool,
+    /// The bytes written since the last flush.
     unflushed: usize,
     /// The bytes written since the database was opened.
     resident: usize,
 }
 
-impl Volume {
+impl SnapshotDatabase {
     pub(crate) fn new(number: u64, disk: Arc<SnapshotDisk>) -> Self {
         Self { number, disk, group: OnceLock::new(), read: AtomicUsize::new(0), state: RwLock::default() }
     }
@@ -62,15 +63,15 @@ impl Volume {
     }
 
     /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
-    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all volumes together exceed their
+    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all databases together exceed their
     /// limit.
     pub(crate) fn get(&self, key: &[u8], cache_bytes_max: usize) -> Result<Option<Bytes>> {
-        let value = self.read(|database| database.get(key))?;
+        let value = self.read(|handle| handle.get(key))?;
         let bytes = value.as_ref().map_or(0, Bytes::len);
         let all = self.disk.cached.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.read.fetch_add(bytes, Ordering::Relaxed);
         let all_max = self.disk.limits.read_cache_bytes;
-        // A volume that has read little would reopen for every chunk, while another one uses the cache.
+        // A database that has read little would reopen for every chunk, while another one uses the cache.
         let bytes_max = if all < all_max { cache_bytes_max } else { cache_bytes_max.min(all_max / 4) };
         let is_over = || self.read.load(Ordering::Relaxed) >= bytes_max;
         if is_over() {
@@ -83,9 +84,9 @@ impl Volume {
         Ok(value)
     }
 
-    /// Returns the volume's records of snapshot changes. A corrupt record is logged and skipped.
+    /// Returns the database's records of snapshot changes. A corrupt record is logged and skipped.
     pub(crate) fn changes(&self) -> Result<Vec<StoreChange>> {
-        let pairs = self.read(|database| database.pairs(frame::CHANGES))?;
+        let pairs = self.read(|handle| handle.pairs(frame::CHANGES))?;
         let mut changes = Vec::with_capacity(pairs.len());
         for (key, value) in &pairs {
             match StoreChange::decode(key, value) {
@@ -102,13 +103,13 @@ impl Volume {
         Ok(changes)
     }
 
-    fn read<T>(&self, operation: impl Fn(&dyn Database) -> io::Result<T>) -> Result<T> {
+    fn read<T>(&self, operation: impl Fn(&dyn DatabaseHandle) -> io::Result<T>) -> Result<T> {
         self.disk.check_health()?;
-        if let Some(Ok(result)) = self.state.read().database.as_deref().map(&operation) {
+        if let Some(Ok(result)) = self.state.read().handle.as_deref().map(&operation) {
             return Ok(result);
         }
         let mut state = self.state.write();
-        if let Some(result) = state.database.as_deref().map(&operation) {
+        if let Some(result) = state.handle.as_deref().map(&operation) {
             match result {
                 Ok(result) => return Ok(result),
                 Err(_) => self.abandon(&mut state),
@@ -121,30 +122,30 @@ impl Volume {
         })
     }
 
-    fn open<'s>(&self, state: &'s mut VolumeState) -> Result<&'s mut dyn Database> {
-        if state.database.is_none() {
+    fn open<'s>(&self, state: &'s mut DatabaseState) -> Result<&'s mut dyn DatabaseHandle> {
+        if state.handle.is_none() {
             self.disk.check_health()?;
             let opened = self.disk.backend.open(self.number);
-            state.database = Some(opened.inspect_err(|error| {
+            state.handle = Some(opened.inspect_err(|error| {
                 if let SnapshotError::Full(why) = error {
                     self.disk.free_space.record_disk_full(self.disk.free_bytes(), why);
                 }
             })?);
         }
-        match &mut state.database {
-            Some(database) => Ok(&mut **database),
+        match &mut state.handle {
+            Some(handle) => Ok(&mut **handle),
             None => Err(SnapshotError::Closed(self.disk.backend.name())),
         }
     }
 
-    fn abandon(&self, state: &mut VolumeState) {
-        let Some(database) = state.database.take() else { return };
+    fn abandon(&self, state: &mut DatabaseState) {
+        let Some(handle) = state.handle.take() else { return };
         state.failed |= state.unflushed > 0;
-        database.abandon(state.unflushed > 0);
+        handle.abandon(state.unflushed > 0);
         self.reset_memory_usage(state);
     }
 
-    fn reset_memory_usage(&self, state: &mut VolumeState) {
+    fn reset_memory_usage(&self, state: &mut DatabaseState) {
         self.disk.resident.fetch_sub(state.resident, Ordering::Relaxed);
         self.disk.cached.fetch_sub(self.read.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         state.unflushed = 0;
@@ -153,14 +154,14 @@ impl Volume {
 
     fn write<T>(
         &self,
-        state: &mut VolumeState,
+        state: &mut DatabaseState,
         action: &str,
-        operation: impl FnOnce(&mut dyn Database) -> io::Result<T>,
+        operation: impl FnOnce(&mut dyn DatabaseHandle) -> io::Result<T>,
     ) -> Result<T> {
         operation(self.open(state)?).map_err(|error| {
             self.abandon(state);
             state.failed = true;
-            // Corruption affects only this volume. A full disk can make one volume after another fail, so
+            // Corruption affects only this database. A full disk can make one database after another fail, so
             // those failures are counted.
             if !is_corruption(&error) {
                 self.disk.record_abandoned();
@@ -182,11 +183,11 @@ impl Volume {
         self.insert(&mut state, key, value)
     }
 
-    fn insert(&self, state: &mut VolumeState, key: &[u8], value: &[u8]) -> Result<()> {
+    fn insert(&self, state: &mut DatabaseState, key: &[u8], value: &[u8]) -> Result<()> {
         state.unflushed += value.len();
         state.resident += value.len();
         self.disk.resident.fetch_add(value.len(), Ordering::Relaxed);
-        self.write(state, "writing", |database| database.insert(key, value))
+        self.write(state, "writing", |handle| handle.insert(key, value))
     }
 
     /// Makes all of snapshot `id` durable.
@@ -199,20 +200,20 @@ impl Volume {
         self.close_if_large(&mut state)
     }
 
-    /// Closes the database if it uses at least a quarter of the memory limit of all volumes. No further write
-    /// is expected soon, so nothing else would close it.
-    fn close_if_large(&self, state: &mut VolumeState) -> Result<()> {
+    /// Closes the database if it uses at least a quarter of the memory limit of all databases. No further
+    /// write is expected soon, so nothing else would close it.
+    fn close_if_large(&self, state: &mut DatabaseState) -> Result<()> {
         if state.resident >= self.disk.resident_max() / 4 { self.close(state) } else { Ok(()) }
     }
 
-    fn flush_now(&self, state: &mut VolumeState) -> Result<()> {
+    fn flush_now(&self, state: &mut DatabaseState) -> Result<()> {
         // Check free space first, so that a full disk does not leave the database half written.
         self.disk.ensure_space(state.unflushed as u64)?;
         #[cfg(any(test, feature = "simulation"))]
         if let Some(kind) = self.disk.injected() {
             self.write(state, "flushing", |_| Err::<(), _>(kind.into()))?;
         }
-        self.write(state, "flushing", |database| database.flush())?;
+        self.write(state, "flushing", |handle| handle.flush())?;
         state.unflushed = 0;
         self.disk.free_space.record_write();
         let resident = self.disk.resident.load(Ordering::Relaxed);
@@ -236,10 +237,10 @@ impl Volume {
     }
 
     /// Closes the database to free its memory. The next call opens it again.
-    fn close(&self, state: &mut VolumeState) -> Result<()> {
-        let Some(database) = state.database.take() else { return Ok(()) };
+    fn close(&self, state: &mut DatabaseState) -> Result<()> {
+        let Some(handle) = state.handle.take() else { return Ok(()) };
         self.reset_memory_usage(state);
-        database.close().map_err(|error| {
+        handle.close().map_err(|error| {
             state.failed = true;
             self.disk.record_abandoned();
             self.disk.failed("closing", true, error)
@@ -255,13 +256,14 @@ impl Volume {
     pub(crate) fn remove(&self) -> Result<()> {
         let mut state = self.state.write();
         let backend = &self.disk.backend;
-        let with_context = |error| SnapshotError::failed(format!("removing volume {}", self.number), error);
-        // The volume is emptied before the database is closed, because closing may write a little.
+        let with_context =
+            |error| SnapshotError::failed(format!("removing snapshot database {}", self.number), error);
+        // The database is emptied before its handle is closed, because closing may write a little.
         backend.empty(self.number).map_err(with_context)?;
-        if let Some(database) = state.database.take()
-            && let Err(error) = database.close()
+        if let Some(handle) = state.handle.take()
+            && let Err(error) = handle.close()
         {
-            // A failed close only leaks memory: the volume's data is no longer needed.
+            // A failed close only leaks memory: the database's data is no longer needed.
             tracing::warn!(volume = self.number, %error, "failed to close an obsolete snapshot database");
             self.disk.record_abandoned();
         }
@@ -283,11 +285,11 @@ mod tests {
     fn reads_run_concurrently() {
         let disk =
             Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
-        let (volume, (sender, receiver)) = (Volume::new(1, disk), channel());
-        volume.put(SnapshotId { group: 1, sequence: 1 }, b"key", b"value").unwrap();
-        let reads = volume.state.read();
+        let (database, (sender, receiver)) = (SnapshotDatabase::new(1, disk), channel());
+        database.put(SnapshotId { group: 1, sequence: 1 }, b"key", b"value").unwrap();
+        let reads = database.state.read();
         std::thread::scope(|scope| {
-            scope.spawn(|| sender.send(volume.get(b"key", usize::MAX).unwrap()).unwrap());
+            scope.spawn(|| sender.send(database.get(b"key", usize::MAX).unwrap()).unwrap());
             let value = receiver.recv_timeout(Duration::from_secs(30));
             drop(reads);
             assert_eq!(value.unwrap().unwrap(), b"value"[..]);
@@ -298,13 +300,13 @@ mod tests {
     fn long_read_closes_database_periodically() {
         let disk =
             Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
-        let volume = Volume::new(1, disk);
+        let database = SnapshotDatabase::new(1, disk);
         let id = SnapshotId { group: 1, sequence: 1 };
-        volume.put(id, b"key", b"value").unwrap();
-        volume.flush(id).unwrap();
+        database.put(id, b"key", b"value").unwrap();
+        database.flush(id).unwrap();
         let stays_open = || {
-            assert_eq!(volume.get(b"key", 12).unwrap().unwrap(), b"value"[..]);
-            volume.state.read().database.is_some()
+            assert_eq!(database.get(b"key", 12).unwrap().unwrap(), b"value"[..]);
+            database.state.read().handle.is_some()
         };
         assert_eq!([(); 6].map(|()| stays_open()), [true, true, false, true, true, false]);
     }
