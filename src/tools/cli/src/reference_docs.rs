@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, Command};
 use quorate_cli_io::error::Exit;
+use quorate_config::online::{EVICTION_POLICY, KEYSPACE_EVENTS};
 use quorate_config::settings::SETTINGS;
 
 use crate::{examples, help, redis_config};
@@ -56,24 +57,32 @@ With `-o json` an error, including a usage error, is one JSON object on the last
 ";
 
 const PRECEDENCE: &str = "\
-Every setting of `quorate serve` is a flag, an environment variable and a key in a TOML configuration file.
+This page lists the settings of `quorate serve`. Each can be given as a flag, as an environment variable or as a key in a TOML
+configuration file. These three are the *node's configuration*. Some settings can also be given a *cluster value*, which the cluster
+stores and applies to all nodes.
 
 ## Precedence
 
-1. A value that is set for the cluster overrides everything else.
-2. A flag overrides the environment variable.
-3. An environment variable overrides the configuration file, which `--config FILE` or `QUORATE_CONFIG` names.
-4. The configuration file overrides [the configuration of a Redis](redis-configuration.md), if the node is given one.
-5. That overrides the default.
+A node takes each setting from the first of these sources that has it:
+
+1. The cluster value.
+2. The flag.
+3. The environment variable.
+4. The configuration file, which `--config FILE` or `QUORATE_CONFIG` names.
+5. [The configuration of a Redis](redis-configuration.md), if the node is given one.
+6. The default.
 
 `quorate config validate` checks the settings without starting a node. `quorate config dump` shows each effective value and its source.
 Neither it nor `quorate config show` shows `requirepass` and `acl-users`. Durations need a unit, as in `500ms` or `30s`.
 
 ## Changing a running cluster
 
-`quorate config set NAME VALUE` changes a setting that the table marks as `online`. The value applies to all nodes, including those that
-join later, and persists. `quorate config unset NAME` removes it. `quorate config show` lists the values in effect on every node, with their
-sources. The HTTP API has the same functions at `/v1/cluster/config`. Every other setting needs a restart of the node.
+`quorate config set NAME VALUE` sets the cluster value of a setting that the [table of settings](#settings) marks as `online`. The value
+applies to all nodes, including those that join later, and survives restarts. `quorate config unset NAME` removes it. `quorate config show`
+lists the values in effect on every node, with their sources. The HTTP API has the same functions at `/v1/cluster/config`. To change a
+setting that is marked `restart`, edit the configuration of each node, and restart the node.
+
+Redis clients can set these cluster values with `CONFIG SET`:
 
 | Name for `quorate config set` | Name for `CONFIG SET` |
 |---|---|
@@ -83,11 +92,18 @@ sources. The HTTP API has the same functions at `/v1/cluster/config`. Every othe
 | `maxmemory-policy` | `maxmemory-policy` |
 | `notify-keyspace-events` | `notify-keyspace-events` |
 
-A flag that has [changed since the last start](../operations/security.md#users-in-the-configuration) can replace such a value. The values of the last two are stored as the settings of the namespace `default`, which every namespace without its own inherits.
+`maxmemory-policy` and `notify-keyspace-events` always have a cluster value, which a new cluster takes from its first node. They are stored
+as settings of the namespace `default`, and every namespace without its own inherits them.
 
-A value is refused if a running node cannot honour it: `memory-max` must leave a quarter of itself and 256 MiB of the memory of the machine or
-container, and the connections must fit into the limit of open files. A node that was down, or joins later, uses as much of the value as it
-can, and `quorate config show` says so.
+Editing a node's configuration can end a cluster value. When a node starts, it compares its configuration with that of its previous start.
+If an `online` setting has changed, the node removes the cluster value, so that each node uses its own configuration again. For the two
+settings of the namespace `default`, it stores its new value instead. A single node always does this, as a restarted Redis would. In a
+larger cluster, a node does it only if the cluster value is still the node's own previous one, and otherwise logs a warning. An outdated
+configuration therefore cannot undo a newer `quorate config set`.
+
+A cluster value is refused if a running node cannot honour it. `memory-max` and `client-memory-max` must fit into the node's
+[resource plan](limits.md#resource-plan), which follows from the memory of its machine or container. `resp-connections` must fit into its
+limit of open files. A node that was down, or joins later, uses as much of the value as it can, and `quorate config show` says so.
 
 ## Settings
 
@@ -182,7 +198,10 @@ fn configuration_page() -> String {
         if let Some(alias) = setting.redis_name() {
             meaning += &format!(" (alias: `{alias}`)");
         }
-        let change = if setting.is_online() { "online" } else { "restart" };
+
+        // The settings of the namespace `default` also change online, but not through `Setting::online`.
+        let is_online = setting.is_online() || [EVICTION_POLICY, KEYSPACE_EVENTS].contains(&name);
+        let change = if is_online { "online" } else { "restart" };
         page += &format!(
             "| `--{name} {value}` | `{name}` | `{}` | {default} | {change} | {meaning} |\n",
             setting.env()
