@@ -44,6 +44,21 @@ def one_node_down(cluster, prometheus):
     wait_until("doctor finds nothing", lambda: cluster.run("doctor").returncode == 0)
 
 
+@drill("QuorateTargetsMissing")
+def service_discovery_fails(cluster, prometheus):
+    """Service discovery reports no node, although all of them run."""
+    prometheus.set_targets([])
+    yield Fault("service discovery finds no node")
+
+    cluster.wait_for_output(["3/3 nodes up"], "status")
+    prometheus.set_targets(cluster.nodes)
+    yield {"QuorateTargetsMissing": "`status` shows all nodes up; service discovery repaired"}
+
+    wait_until(
+        "Prometheus scrapes all nodes", lambda: len(prometheus.query('up{job="quorate"} == 1')) == len(cluster.nodes)
+    )
+
+
 @drill("QuorateGroupWithoutLeader")
 def two_nodes_down(cluster, prometheus):
     """Two of three are killed; the alert must outlast the time for which tokens are trusted."""

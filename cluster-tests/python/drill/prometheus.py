@@ -38,7 +38,8 @@ class Prometheus:
         directory.mkdir()
         (directory / "alerts.yml").write_text(scaled(RULES.read_text(), scale))
         every = f"{max(SCRAPE_MS // scale, SCRAPE_MS_MIN)}ms"
-        targets = json.dumps([node.endpoint for node in cluster.nodes])
+        self._targets_path = directory / "targets.json"
+        self.set_targets(cluster.nodes)
         (directory / "prometheus.yml").write_text(f"""\
 global: {{scrape_interval: {every}, scrape_timeout: {every}, evaluation_interval: {every}}}
 rule_files: [alerts.yml]
@@ -47,7 +48,7 @@ scrape_configs:
     scheme: https
     tls_config: {{ca_file: "{cluster.ca_path}"}}
     authorization: {{credentials_file: "{cluster.tokens["prometheus"]}"}}
-    static_configs: [{{targets: {targets}}}]
+    file_sd_configs: [{{files: ["{self._targets_path}"], refresh_interval: 1s}}]
 """)
         subprocess.run(
             ["promtool", "check", "config", directory / "prometheus.yml"], check=True, stdout=subprocess.DEVNULL
@@ -59,6 +60,12 @@ scrape_configs:
         wait_until(
             "Prometheus scrapes all nodes", lambda: len(self.query('up{job="quorate"} == 1')) == len(cluster.nodes)
         )
+
+    def set_targets(self, nodes):
+        """Makes service discovery report these nodes. Prometheus notices the change within a few seconds."""
+        unfinished = self._targets_path.with_suffix(".tmp")
+        unfinished.write_text(json.dumps([{"targets": [node.endpoint for node in nodes]}]))
+        unfinished.replace(self._targets_path)
 
     def _get(self, path, **parameters):
         url = f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
