@@ -19,7 +19,7 @@ const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
 /// A stride coprime with [`KEYS`], which visits every key in a scattered order.
 const STEP: u64 = 61_803;
-/// Commands in an entry.
+/// The numbers of commands per log entry that are benchmarked.
 const BATCHES: [u64; 2] = [1, 64];
 
 fn main() {

@@ -40,7 +40,8 @@ impl Schedule {
         u64::try_from(operations).unwrap_or(u64::MAX)
     }
 
-    /// Takes at most `max` operations that are due at `now`. None is ever skipped.
+    /// Takes at most `max` operations that are due at `now`, and returns their numbers. Overdue operations
+    /// are never skipped.
     pub(crate) fn take_due(&mut self, now: Instant, max: u64) -> std::ops::Range<u64> {
         let first = self.taken;
         while self.taken - first < max && self.next_at() <= now {

@@ -44,14 +44,14 @@ impl Driver for HttpDriver {
     }
 }
 
-/// The codec.
+/// The codec that encodes HTTP requests and decodes their responses.
 #[derive(Debug, Clone)]
 pub(crate) struct Http {
     shape: Shape,
     heads: Heads,
 }
 
-/// What follows the key in a request's head.
+/// The precomputed rest of a request's head, which follows the key in the path.
 #[derive(Debug, Clone)]
 struct Heads {
     get: Bytes,

@@ -18,7 +18,7 @@ const READ_BYTES: usize = 16 * 1024;
 /// The maximum reply size in bytes, enough for a scan of the largest values.
 const REPLY_BYTES_MAX: usize = 128 << 20;
 
-/// A pure codec.
+/// A codec: it encodes requests and decodes replies, and does no I/O.
 pub(crate) trait Protocol: Clone + Send + Sync + 'static {
     /// Appends a request's bytes.
     fn encode(&self, request: Request, out: &mut Vec<u8>);
@@ -43,7 +43,7 @@ pub(crate) struct Confirmation {
     pub(crate) decode: fn(&[u8]) -> anyhow::Result<Option<usize>>,
 }
 
-/// One connection of such a protocol.
+/// One TCP connection that pipelines requests with the codec `P`.
 #[derive(Debug)]
 pub(crate) struct StreamConnection<P> {
     stream: TcpStream,

@@ -10,11 +10,11 @@ use quorate_config::units::{ParseError, strict_duration};
 use super::mix::{Distribution, Mix, Ycsb};
 use crate::driver::target::Endpoint;
 
-/// Most connections.
+/// The maximum number of connections.
 const CONNECTIONS_MAX: u64 = 65_536;
 /// The maximum number of requests in flight on one connection.
 const PIPELINE_MAX: u64 = 4_096;
-/// Most threads.
+/// The maximum number of load threads.
 const THREADS_MAX: u64 = 256;
 /// The default value size in bytes, and that of YCSB's records (ten fields of 100).
 const VALUE_BYTES: u32 = 100;

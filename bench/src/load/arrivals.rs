@@ -1,6 +1,11 @@
-//! Operation arrivals. In a closed loop, a connection starts a full batch as soon as it is free. In an open
-//! loop, operations are scheduled at a fixed rate and free connections take them in FIFO order. Latency is
-//! measured from the scheduled time, which avoids coordinated omission (Tene).
+//! Decides when the load generator starts operations.
+//!
+//! In a closed loop, a connection starts a full batch as soon as it is free. In an open loop, operations
+//! are scheduled at a fixed rate and free connections take them in FIFO order. Latency is then measured
+//! from the scheduled time, so a stalled server cannot hide its delay by slowing the load down (Gil Tene's
+//! "coordinated omission").
+//!
+//! The *window* is the measured part of a benchmark run, which follows the warm-up.
 
 use std::time::{Duration, Instant};
 
@@ -16,9 +21,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Decides when the connections of one thread start operations.
 #[derive(Debug)]
 pub(crate) enum Arrivals {
-    /// Immediately, until the window ends.
+    /// A closed loop: operations start immediately, until the window ends.
     Closed(Window),
-    /// On schedule.
+    /// An open loop: operations start at their scheduled times.
     Open(Window, Mutex<Pacer>),
 }
 
@@ -115,7 +120,8 @@ mod tests {
             assert!(starts.iter().all(|due| *due <= Instant::now()));
             all.append(&mut starts);
             if all.len() == 5 {
-                // A stall: what comes due meanwhile is taken later, with the time at which it was due.
+                // Simulate a stall. Operations that become due meanwhile are taken later, but keep their
+                // scheduled times.
                 std::thread::sleep(15 * MS);
             }
         }

@@ -1,5 +1,5 @@
-//! The CPU cost of a load on local servers. Unlike throughput, it does not depend on how many cores they
-//! share.
+//! Measures how much CPU the servers on this machine use for a load (`--server-pid`), by reading `/proc`.
+//! Unlike throughput, this cost does not depend on how many cores the servers share.
 
 use std::fs;
 use std::thread::{JoinHandle, sleep, spawn};
@@ -20,7 +20,8 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
-    /// Begins to measure these processes over a window.
+    /// Spawns a thread that measures the usage of the processes `pids` from the start to the end of
+    /// `window`.
     pub(super) fn during(window: Window, pids: Vec<u32>) -> JoinHandle<anyhow::Result<Self>> {
         spawn(move || {
             let at = |moment: Instant| {

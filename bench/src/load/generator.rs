@@ -10,7 +10,7 @@ use super::mix::{Distribution, Kind, Mix};
 use super::zipf::{Zipf, scramble};
 use crate::driver::Request;
 
-/// The maximum keys per scan. The number is uniform from 1, as in YCSB.
+/// The maximum number of keys per scan. Each scan's length is uniform between 1 and this limit, as in YCSB.
 const SCAN_KEYS_MAX: u32 = 100;
 
 /// One operation.

@@ -1,5 +1,8 @@
-//! Key allocation for inserts, like YCSB's acknowledged counter: each number is allocated once, and readers
-//! see only the contiguous prefix of written keys.
+//! Allocates key numbers for inserts, and tracks which keys reads may choose, like YCSB's acknowledged
+//! counter.
+//!
+//! Concurrent inserts finish out of order. Each number is allocated to one insert at a time, and readers
+//! see only the contiguous prefix of written keys, so they never choose a key that does not exist yet.
 
 use std::collections::BTreeSet;
 

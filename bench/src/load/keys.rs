@@ -4,16 +4,16 @@ use bytes::Bytes;
 
 use crate::store::test_data::{self, mix};
 
-/// Digits of the largest number.
+/// The number of decimal digits in `u64::MAX`.
 const DIGITS_MAX: usize = 20;
 /// The size of the text from which values are sliced. It is much larger than a compressor's window, so
 /// repeats are not found.
 const TEXT_BYTES: usize = 1 << 20;
 
-/// How keys and values are written.
+/// Generates the bytes of a key and of its value from the key's number.
 #[derive(Debug, Clone)]
 pub(crate) struct Shape {
-    /// Bytes of a key, if its digits fit.
+    /// The length of a key in bytes. A key is longer if its number has more digits than this.
     pub(crate) key_bytes: usize,
     /// Bytes of a value.
     pub(crate) value_bytes: usize,
@@ -26,7 +26,7 @@ impl Shape {
         Self { key_bytes, value_bytes, text: test_data::value(seed, TEXT_BYTES + value_bytes) }
     }
 
-    /// The value of key number `n`, which hardly any other key has.
+    /// Returns the value of key number `n`. Different keys rarely have the same value.
     pub(crate) fn value(&self, n: u64) -> &[u8] {
         &self.text[mix(n) as usize % TEXT_BYTES..][..self.value_bytes]
     }

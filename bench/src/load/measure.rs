@@ -19,13 +19,13 @@ use crate::driver::Driver;
 pub(crate) struct Measured {
     /// The target rate in operations per second, or `None` in a closed loop.
     pub(crate) rate: Option<u64>,
-    /// Length of the window.
+    /// The length of the measurement window, which follows the warm-up.
     pub(crate) elapsed: Duration,
     /// The combined measurements of all connections.
     pub(crate) recorder: Recorder,
     /// In an open loop, the scheduled operations that never started because no connection was free.
     pub(crate) unsent: u64,
-    /// What the servers used within the window, if they are known.
+    /// The servers' CPU usage within the measurement window, if `--server-pid` was given.
     pub(crate) cost: Option<Cost>,
     /// The time series.
     pub(crate) series: Vec<Sample>,

@@ -63,7 +63,7 @@ pub(crate) struct Mix {
 }
 
 impl Mix {
-    /// Reads and writes only, the reads being this share of all.
+    /// Creates a mix of gets and sets only, in which the fraction `ratio` are gets.
     pub(crate) fn of_reads(ratio: f64) -> Self {
         Self { percents: [100.0 * ratio, 100.0 - 100.0 * ratio, 0.0, 0.0, 0.0] }
     }

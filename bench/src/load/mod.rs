@@ -1,5 +1,9 @@
-//! The protocol-independent load generator: its options, its workers and its measurements. [`run`] is the
-//! entry point.
+//! The protocol-independent load generator. [`run`] is the entry point.
+//!
+//! `prefill` first writes the keys that will be read. `measure` then performs one benchmark run for each
+//! requested rate: it starts the load `threads`, in which a `worker` drives each connection. A worker
+//! learns from `arrivals` when to send and from `generator` what to send, and reports latencies to its
+//! thread's `recorder`.
 
 pub(crate) mod arguments;
 mod arrivals;
@@ -57,7 +61,7 @@ fn raise_open_files() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// ns as µs.
+/// Converts nanoseconds to microseconds.
 pub(crate) fn us(ns: u64) -> f64 {
     ns as f64 / 1000.0
 }

@@ -5,7 +5,7 @@ use tokio::task::JoinSet;
 
 use crate::driver::{Connection, Driver, Reply, Request};
 
-/// Connections that write, at most.
+/// The maximum number of connections that write the keys.
 const CONNECTIONS_MAX: u64 = 64;
 /// The writes in flight on each connection.
 const PIPELINE: usize = 16;

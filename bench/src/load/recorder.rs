@@ -1,9 +1,10 @@
-//! The measurements of one thread: a latency histogram for each kind of operation, one for the current
-//! interval, and errors.
+//! The measurements of one load thread: a latency histogram for each kind of operation, another histogram
+//! for the current interval of the time series, and errors.
 //!
-//! In a closed loop, a latency counts if its reply arrived within the window. In an open loop, it counts if
-//! the operation was scheduled within the window, however late the reply. Throughput always counts the
-//! replies that arrived within the window.
+//! The *window* is the measured part of a benchmark run, which follows the warm-up. In a closed loop, a
+//! latency counts if its reply arrived within the window. In an open loop, it counts if the operation was
+//! scheduled within the window, however late the reply. Throughput always counts the replies that arrived
+//! within the window.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +13,19 @@ use hdrhistogram::Histogram;
 use super::mix::Kind;
 use super::window::Window;
 
-/// Longest latency a histogram holds, ns; longer ones count as this.
+/// The longest latency that a histogram can store, in ns. Longer latencies are recorded as this value.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 /// The histogram precision in significant digits.
 const SIGNIFICANT_DIGITS: u8 = 3;
 /// The number of error messages that are kept. All errors are counted.
 const ERRORS_SHOWN_MAX: usize = 3;
 
-/// A histogram of ns.
+/// Creates an empty histogram for latencies in ns.
 pub(crate) fn histogram() -> anyhow::Result<Histogram<u64>> {
     Ok(Histogram::new_with_bounds(1, LATENCY_NS_MAX, SIGNIFICANT_DIGITS)?)
 }
 
-/// One kind's operations.
+/// The measurements of one kind of operation.
 #[derive(Debug, Clone)]
 pub(crate) struct Counted {
     /// The time to the reply in ns, from the scheduled time (open loop) or the start (closed loop).
@@ -38,11 +39,11 @@ pub(crate) struct Counted {
 pub(crate) struct Recorder {
     window: Window,
     open: bool,
-    /// In the order of [`Kind::ALL`].
+    /// The measurements of each kind of operation, in the order of [`Kind::ALL`].
     pub(crate) kinds: Vec<Counted>,
     /// Open loop: how long operations waited for a free connection, ns.
     pub(crate) waits: Histogram<u64>,
-    /// All kinds since the last [`Recorder::take_interval`].
+    /// The measurements of all kinds of operation since the last [`Recorder::take_interval`].
     interval: Interval,
     /// The number of failed operations.
     pub(crate) errors: u64,
@@ -81,7 +82,8 @@ impl Recorder {
         })
     }
 
-    /// An operation due at `due` was sent at `sent`.
+    /// Records how long an operation that was scheduled for `due` waited until it was `sent`. Applies only
+    /// to an open loop.
     pub(crate) fn sent(&mut self, due: Instant, sent: Instant) {
         if self.open && self.window.has(due) {
             self.waits.saturating_record(ns(sent - due));

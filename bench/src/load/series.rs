@@ -33,7 +33,7 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    /// A sample each `interval` from `start` on.
+    /// Creates a sampler that takes a sample every `interval`, beginning at `start`.
     pub(crate) fn new(start: Instant, interval: Duration) -> Self {
         Self { start, last: start, interval, samples: Vec::new() }
     }

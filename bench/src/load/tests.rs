@@ -13,7 +13,7 @@ use crate::driver::{Connection, Reply, Request, TimedReply};
 
 const REPLY_DELAY: Duration = Duration::from_millis(2);
 
-/// What the fake does wrong.
+/// The fault that the fake driver injects.
 #[derive(Clone, Copy, Default, PartialEq)]
 enum Fault {
     #[default]
@@ -141,7 +141,8 @@ fn stall_delays_all_operations_scheduled_during_it() {
     let fake = Fake { fault: Fault::Stalls, ..Fake::default() };
     let measured = measured(&fake, "--rate 200 --connections 1 --duration 400ms");
     let sets = &measured.recorder.kinds[Kind::Set as usize].latencies;
-    // 200 a second for 0.4 s, each counted; with 100 ms of stall about 20 of them were due while it lasted.
+    // At 200 per second for 0.4 s, 80 operations are scheduled, and all must be counted. About 20 of them
+    // become due during the stall of 100 ms.
     assert_eq!((sets.len(), measured.unsent, measured.recorder.errors), (80, 0, 0));
     let late = sets.len() - sets.count_between(0, 20_000_000);
     assert!(late >= 12, "{late} late");

@@ -19,7 +19,7 @@ use super::window::Window;
 use super::worker::Worker;
 use crate::driver::Driver;
 
-/// Connections opened at a time, by each thread.
+/// The maximum number of connections that each thread opens concurrently.
 const CONNECTING_MAX: usize = 128;
 
 /// The start signal that a thread receives once all threads are connected.
@@ -93,7 +93,7 @@ impl LoadThreads {
         self.threads.into_iter().map(joined).sum()
     }
 
-    /// Why a thread could not connect.
+    /// Stops all threads after one of them could not connect, and returns that thread's error.
     fn failure(self) -> anyhow::Error {
         drop(self.starts);
         let ends = self.threads.into_iter().map(joined);

@@ -13,7 +13,7 @@ use tokio::net::unix::pipe::Receiver;
 /// One timer of the kernel.
 #[derive(Debug)]
 pub(crate) struct Timer {
-    /// The descriptor that arms the timer.
+    /// The descriptor through which the timer is set.
     set: OwnedFd,
     /// The descriptor to wait on. It reads like a pipe that yields eight bytes when the timer fires.
     fired: Receiver,

@@ -15,35 +15,35 @@ use crate::driver::{Connection, Driver, Reply, Request, TimedReply};
 
 /// The timeout for all replies of a batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after an error, so that a refusing server is not flooded.
+/// The pause after an error, so that a server that is failing requests is not flooded.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
-/// One connection.
+/// The task that drives one connection.
 pub(crate) struct Worker<D: Driver> {
     pub(crate) driver: D,
     pub(crate) index: u64,
     pub(crate) connection: Option<D::Connection>,
     pub(crate) chooser: Chooser,
-    /// Most operations at a time.
+    /// The maximum number of operations in one batch.
     pub(crate) pipeline: u64,
     pub(crate) arrivals: Arc<Arrivals>,
-    /// Of all connections of the thread.
+    /// The recorder that all connections of the thread share.
     pub(crate) recorder: Arc<Mutex<Recorder>>,
 }
 
 /// The operations in flight, as parallel vectors.
 #[derive(Debug, Default)]
 struct Batch {
-    /// When each was due.
+    /// The scheduled start time of each operation.
     due: Vec<Instant>,
     operations: Vec<Operation>,
-    /// Whether each one has been recorded.
+    /// Whether the result of each operation has been recorded.
     settled: Vec<bool>,
     /// The requests to send, and the operation that each belongs to.
     requests: Vec<Request>,
     operation_indexes: Vec<usize>,
     replies: Vec<TimedReply>,
-    /// Whether the server refused one.
+    /// Whether the server replied to any request with an error.
     refused: bool,
 }
 
@@ -61,8 +61,8 @@ impl Batch {
         self.refused = false;
     }
 
-    /// Queues the writes of the read-modify-writes, which are the only operations still unsettled after the
-    /// first exchange.
+    /// Queues the writes of the read-modify-writes, which are the only operations without a recorded result
+    /// after the first exchange.
     fn queue_rmw_writes(&mut self) {
         self.requests.clear();
         self.operation_indexes.clear();

@@ -16,13 +16,13 @@ pub(crate) struct Zipf {
     alpha: f64,
     zeta: f64,
     eta: f64,
-    /// Where the first rank's and the second rank's share of `zeta` end.
+    /// The sum of the weights of ranks 0 and 1. `zeta` is the sum of the weights of all ranks.
     first_two: f64,
 }
 
 impl Zipf {
-    /// Over `0..items`, skewed by `theta` between 0 (even) and 1, both excluded. Takes time in proportion to
-    /// `items`.
+    /// Creates a distribution over `0..items`. The skew `theta` must be strictly between 0 (uniform) and 1.
+    /// Takes time in proportion to `items`.
     pub(crate) fn new(items: u64, theta: f64) -> Self {
         assert!(items > 0 && theta > 0.0 && theta < 1.0, "a zipfian over items, with 0 < theta < 1");
         let zeta = zeta(items, theta);

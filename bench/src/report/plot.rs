@@ -11,15 +11,15 @@ const ABOVE: f64 = 10.0;
 const BELOW: f64 = 45.0;
 /// The approximate number of ticks on a linear axis.
 const TICKS: f64 = 6.0;
-/// Classes of lines; the page has a colour for each.
+/// The number of CSS classes for lines. The report's style sheet has a colour for each class.
 const COLOURS: usize = 6;
 
 /// The scale of an axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scale {
-    /// From zero on.
+    /// A linear scale that starts at zero.
     Linear,
-    /// By powers of ten.
+    /// A logarithmic scale, with a tick at each power of ten.
     Log,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Line {
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// The plot.
+/// Renders the lines as an SVG plot, followed by its legend.
 pub(super) fn plot(x: Axis, y: Axis, lines: &[Line]) -> String {
     let points = || lines.iter().flat_map(|line| &line.points);
     let x_range = Range::of(x.scale, points().map(|point| point.0));
@@ -80,7 +80,7 @@ struct Range {
 }
 
 impl Range {
-    /// Wide enough for all values; never empty.
+    /// Returns a range that contains all values and is never empty.
     fn of(scale: Scale, values: impl Iterator<Item = f64>) -> Self {
         let shown = values.filter(|value| value.is_finite() && (scale == Scale::Linear || *value > 0.0));
         let (low, high) =
@@ -96,7 +96,7 @@ impl Range {
         }
     }
 
-    /// Where a value lies, from 0 to 1.
+    /// Returns the position of a value along the axis, from 0 to 1.
     fn share(&self, value: f64) -> f64 {
         let value = if self.scale == Scale::Log { value.log10() } else { value };
         ((value - self.low) / (self.high - self.low)).clamp(0.0, 1.0)

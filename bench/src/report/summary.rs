@@ -15,13 +15,13 @@ use crate::load::{Measured, us};
 
 /// The version of the JSON report.
 const FORMAT: u32 = 1;
-/// Percentiles of the distribution.
+/// The percentiles at which the latency distribution is reported.
 const PERCENTILES: [f64; 18] = [
     0.0, 10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.75, 99.9, 99.95, 99.975, 99.99, 99.995,
     99.999, 100.0,
 ];
 
-/// A command's whole result.
+/// The complete result of one `load` command.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Report {
     pub(crate) format: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Report {
     pub(crate) runs: Vec<Run>,
 }
 
-/// Where it was measured.
+/// The machine on which the load generator ran.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     pub(crate) cpu: String,
@@ -67,9 +67,9 @@ pub(crate) struct Load {
 pub(crate) struct Run {
     /// The target rate in operations per second, or `None` in a closed loop.
     pub(crate) rate: Option<u64>,
-    /// One row for each kind that came up, and one for all where there are several.
+    /// One row for each kind of operation that occurred, followed by a total if there are several kinds.
     pub(crate) operations: Vec<Row>,
-    /// What each operation cost the servers, if they are known.
+    /// The servers' CPU cost per operation, if `--server-pid` was given.
     pub(crate) cost: Option<Cost>,
     pub(crate) errors: u64,
     pub(crate) error_samples: Vec<String>,
@@ -78,7 +78,7 @@ pub(crate) struct Run {
     /// Open loop: how long operations waited for a free connection.
     pub(crate) wait: Option<Latencies>,
     pub(crate) series: Vec<Sample>,
-    /// Of all kinds: percentile and latency, µs.
+    /// The latency distribution of all operations, as pairs of a percentile and a latency in µs.
     pub(crate) distribution: Vec<(f64, f64)>,
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Latencies {
 }
 
 impl Report {
-    /// Of the runs of one command.
+    /// Summarizes the runs of one `load` command.
     pub(crate) fn new(load: &LoadArguments, measured: &[Measured]) -> anyhow::Result<Self> {
         let written = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?;
         Ok(Self {

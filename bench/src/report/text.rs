@@ -5,7 +5,7 @@ use super::summary::{Latencies, Load, Report, Run};
 /// Columns: name, count, rate, five latencies.
 const HEAD: [&str; 8] = ["OP", "COUNT", "OPS/S", "P50 µs", "P90 µs", "P99 µs", "P99.9 µs", "MAX µs"];
 
-/// All runs, one after the other.
+/// Formats the load settings, followed by a table for each run.
 pub(crate) fn table(report: &Report) -> String {
     report.runs.iter().fold(head(&report.load), |text, run| text + &of_run(run))
 }

@@ -1,8 +1,8 @@
-//! The `store expiry` benchmark: many keys expire within one second while writes continue.
+//! The `store expiry` benchmark: many keys expire within one second (the *burst*) while writes continue.
 //!
-//! One replica is driven like a leader, with ticks when an expiry time is due. Its entries are then replayed
-//! on a second map, and on a third that is restored from a snapshot halfway through. All three must end in
-//! the same state.
+//! One replica is driven like a leader: when a key's expiry time has come, it commits a tick, which is an
+//! entry that only advances the group's clock. The replica's entries are then replayed on a second map, and
+//! on a third that is restored from a snapshot halfway through. All three must end in the same state.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -22,19 +22,20 @@ use super::size::mib;
 use super::test_data::{FILL_BATCH, mix, packed, set, shuffled};
 use super::write_loop::{Driver, Samples};
 
-/// When the first key expires, ms of group time after the filling.
+/// When the first key expires, in ms of group time after the map was filled.
 const FIRST_DUE_MS: u64 = 2_000;
-/// The time within which they expire, ms.
+/// The length of the burst in ms.
 const BURST_MS: u64 = 1_000;
-/// The other keys expire between this many ms and twice as many, which is after the run.
+/// The TTLs of the keys outside the burst range from this many ms to twice as many, so that those keys
+/// outlive the benchmark.
 const LATER_MS: u64 = 24 * 3_600_000;
-/// When to give up waiting for due keys to be removed.
+/// How long to wait for the expired keys to be removed before the benchmark fails.
 const DRAIN_MAX: Duration = Duration::from_secs(600);
 
 /// Arguments of `store expiry`.
 #[derive(Debug, Args)]
 pub(crate) struct ExpiryArguments {
-    /// Keys in the map, each with a deadline.
+    /// Keys in the map, each with an expiry time.
     #[arg(long, default_value_t = 5_000_000, value_parser = clap::value_parser!(u64).range(2..))]
     pub(crate) keys: u64,
     /// Keys that expire within one second.
@@ -43,7 +44,7 @@ pub(crate) struct ExpiryArguments {
     /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     pub(crate) value_bytes: usize,
-    /// Writes each second, to keys that do not expire.
+    /// Writes per second, to keys that do not expire during the benchmark.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) rate: u64,
     /// Directory for the data, on a real disk.
@@ -51,12 +52,12 @@ pub(crate) struct ExpiryArguments {
     pub(crate) dir: Option<PathBuf>,
 }
 
-/// The run, phase by phase.
+/// The measurements of the benchmark, and the entries that it committed.
 struct Run {
     phases: Vec<(&'static str, Samples)>,
-    /// Most keys due and not removed.
+    /// The highest number of keys that had expired but were not yet removed.
     pending_max: u64,
-    /// From the last expiry time to when all were removed.
+    /// The time from the end of the burst until all expired keys were removed.
     drained: Duration,
     proposed: Vec<CommandBatch>,
     digest: u64,
@@ -103,7 +104,7 @@ impl ExpiryArguments {
         packed(shuffled(self.keys, 0).map(move |n| set(n, self.value_bytes, expiry(n))), FILL_BATCH, 0)
     }
 
-    /// A write to a key that does not expire meanwhile.
+    /// Returns write number `k`, which goes to a key that does not expire during the benchmark.
     fn write(&self, k: u64) -> Command {
         let n = self.expire + mix(k) % (self.keys - self.expire);
         set(n, self.value_bytes, Expiry::AfterMs(expiry_time(n, self.expire)))
@@ -169,7 +170,8 @@ impl ExpiryArguments {
         Ok(Run { phases, pending_max, drained, proposed, digest: 0, bytes_per_key: 0.0 })
     }
 
-    /// The same entries on a second map, and on a third restored from the second half-way: their digests.
+    /// Replays the entries on a second map, and on a third map that is restored from a snapshot of the
+    /// second halfway through. Returns the digests of these two maps.
     fn replay(&self, proposed: &[CommandBatch]) -> anyhow::Result<[u64; 2]> {
         let mut second = TtlMap::owning_all();
         let (first_half, second_half) = proposed.split_at(proposed.len() / 2);
@@ -183,7 +185,8 @@ impl ExpiryArguments {
     }
 }
 
-/// When key `n` expires, ms after it is written: those below `expire` evenly within the burst.
+/// Returns the TTL of key `n` in ms. The keys numbered below `expire` are spread evenly over the burst, and
+/// the others expire much later.
 fn expiry_time(n: u64, expire: u64) -> u64 {
     if n < expire { FIRST_DUE_MS + n * BURST_MS / expire } else { LATER_MS + mix(n) % LATER_MS }
 }

@@ -1,15 +1,15 @@
-//! Histograms of latencies, µs.
+//! Histograms of latencies in microseconds, for the storage benchmarks.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Longest latency a histogram holds, µs; longer ones count as this.
+/// The longest latency that a histogram can store, in µs. Longer latencies are recorded as this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
 /// The histogram precision in significant digits.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// A histogram of µs.
+/// Creates an empty histogram for latencies in µs.
 pub(crate) fn histogram() -> anyhow::Result<Histogram<u64>> {
     Ok(Histogram::new_with_bounds(1, LATENCY_US_MAX, SIGNIFICANT_DIGITS)?)
 }

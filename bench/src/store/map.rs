@@ -15,7 +15,7 @@ use super::test_data::{FILL_BATCH, apply, delete, key, mix, packed, set, shuffle
 
 /// Commands in the larger entries.
 const LARGE_BATCH: u64 = 64;
-/// Times each operation is measured; the median counts.
+/// How many times each measurement is repeated. The median and the best time are reported.
 const ROUNDS: usize = 5;
 
 /// Arguments of `store map`.

@@ -1,8 +1,8 @@
 //! The `store memory` benchmark: overhead per key beyond its key and value, by resident set size and by the
 //! map's own accounting.
 //!
-//! Each measurement runs in its own process. After the fill, every key is overwritten twice, in different
-//! orders and with different lengths, to expose allocator fragmentation.
+//! Each measurement runs in its own process. It first fills a map. Then, in the *churn*, every key is
+//! overwritten twice, in different orders and with different lengths, to expose allocator fragmentation.
 
 use clap::{Args, ValueEnum};
 use quorate_state::command::Expiry;
@@ -14,7 +14,7 @@ use super::os_helpers::{in_child, settled_bytes};
 use super::result_table::Table;
 use super::test_data::{FILL_BATCH, KEY_BYTES, apply, mix, packed, set, shuffled};
 
-/// Times every key is overwritten after the filling.
+/// How many times the churn overwrites every key.
 const CHURN_ROUNDS: u64 = 2;
 /// TTLs range from this many ms to twice as many, so that no key expires.
 const DEADLINE_MS: u64 = 3_600_000;
@@ -33,15 +33,15 @@ pub(crate) struct MemoryArguments {
     ttl: bool,
 }
 
-/// Which keys have a deadline.
+/// Which keys have an expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Deadlines {
-    /// None.
+    /// No key.
     None,
-    /// Every other one.
+    /// Every other key.
     Half,
-    /// All.
+    /// All keys.
     All,
 }
 
@@ -60,7 +60,7 @@ impl Deadlines {
     }
 }
 
-/// Arguments of one filling.
+/// Arguments of `store memory-one`, which makes one measurement.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct OneArguments {
     #[arg(long)]
@@ -102,7 +102,7 @@ pub(crate) struct Measurement {
     churned: MemoryUsage,
 }
 
-/// Measures all fillings.
+/// Makes each measurement in a child process, and returns the table of results.
 pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<Vec<Table>> {
     let columns = [
         "keys",
@@ -146,8 +146,8 @@ fn child_arguments(keys: u64, value_bytes: usize, deadlines: Deadlines) -> Vec<S
     args.map(str::to_owned).to_vec()
 }
 
-/// Adds one row for after the fill and one for after the churn. An expiry time's cost is the difference from
-/// `bare`, which has none.
+/// Adds two rows: the usage after the fill and after the churn. The cost of an expiry time is the
+/// difference from `bare`, a measurement in which no key has an expiry time.
 fn rows(table: &mut Table, keys: u64, deadlines: Deadlines, one: &Measurement, bare: &Measurement) {
     for (when, usage, bare) in [("filled", one.filled, bare.filled), ("churned", one.churned, bare.churned)] {
         let (resident, accounted) = usage.overhead(keys);
@@ -198,7 +198,8 @@ pub(crate) fn measure(
     Ok(Measurement { filled, churned: usage(&map, values)? })
 }
 
-/// A length from half of `value_bytes` to one and a half of it.
+/// Returns a pseudo-random value length between 0.5 and 1.5 times `value_bytes`, for key `n` in one pass of
+/// the churn.
 fn churned_len(n: u64, round: u64, value_bytes: usize) -> usize {
     let spread = value_bytes as u64 + 1;
     value_bytes / 2 + (mix(n ^ mix(round)) % spread) as usize

@@ -20,7 +20,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of samples after which memory counts as settled regardless. Allocators release memory with a
 /// delay of seconds.
 const SETTLE_SAMPLES_MAX: usize = 60;
-/// The number of consecutive samples that must agree.
+/// Memory usage counts as settled when this many consecutive samples agree.
 const SETTLE_SAMPLES_STABLE: usize = 8;
 /// Bytes of a block as `stat` counts them.
 const BLOCK_BYTES: u64 = 512;
@@ -39,7 +39,7 @@ fn anonymous_pages(statm: &str) -> Option<u64> {
     resident.checked_sub(shared)
 }
 
-/// [`resident_bytes`] once they have stayed within a thousandth for two seconds.
+/// Waits until [`resident_bytes`] has stayed within 0.1 % for two seconds, and returns it.
 pub(crate) fn settled_bytes() -> anyhow::Result<u64> {
     let mut reference = resident_bytes()?;
     let mut same = 0;
@@ -58,7 +58,7 @@ pub(crate) fn settled_bytes() -> anyhow::Result<u64> {
     Ok(reference)
 }
 
-/// Watches this process's memory until it is stopped.
+/// Samples this process's resident memory on a thread, to find its peak.
 pub(crate) struct MemoryPeak {
     stop: Arc<AtomicBool>,
     peak: Arc<AtomicU64>,
@@ -81,7 +81,7 @@ impl MemoryPeak {
         Self { stop, peak, thread }
     }
 
-    /// The most bytes seen.
+    /// Stops sampling, and returns the peak in bytes.
     pub(crate) fn finish(self) -> anyhow::Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow::anyhow!("the thread that watches memory ended early"))?;

@@ -102,7 +102,8 @@ impl Replica {
         self.apply(packed).await
     }
 
-    /// Freezes the map for a snapshot, and returns the builder and the pause.
+    /// Takes a copy-on-write view of the map for a snapshot. Returns the snapshot builder, and how long
+    /// this step paused the replica.
     pub(crate) async fn freeze(&mut self) -> (GroupSnapshotBuilder, Duration) {
         let start = Instant::now();
         let builder = self.machine.get_snapshot_builder().await;
@@ -131,8 +132,8 @@ impl Replica {
         Ok(self)
     }
 
-    /// Applies the log after the snapshot: entries known to be committed as a starting node does, and the
-    /// rest as openraft does once a leader confirms them.
+    /// Applies the log after the snapshot. Entries that are known to be committed are applied the way a
+    /// starting node does it, and the rest the way openraft does once a leader confirms them.
     pub(crate) async fn catch_up(mut self) -> anyhow::Result<Self> {
         let end = self.log.get_log_state().await?.last_log_id.map_or(0, |last| last.index + 1);
         let Self { log, machine, next, .. } = &mut self;

@@ -1,8 +1,8 @@
-//! The `store snapshot` benchmark: a snapshot's pause, and its effect on write latency, memory and disk
-//! usage.
+//! The `store snapshot` benchmark: how long taking a snapshot pauses the replica, and its effect on write
+//! latency, memory and disk usage.
 //!
-//! It uses a node's real map, log (with fsync) and snapshot store. Writes arrive at a fixed rate (open loop),
-//! and latency is measured from their scheduled time.
+//! The benchmark uses a node's real map, log (with fsync) and snapshot store. Writes arrive at a fixed rate
+//! (open loop), and latency is measured from their scheduled time.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

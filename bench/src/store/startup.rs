@@ -146,7 +146,7 @@ fn row(value_bytes: usize, cache: &str, phases: &Phases, disk: [u64; 2]) -> Vec<
 }
 
 impl StartArguments {
-    /// A start in a fresh process.
+    /// Measures one startup in a child process.
     fn start(&self, dir: &Path) -> anyhow::Result<Phases> {
         let dir = dir.display().to_string();
         let args = ["store", "start-one", "--data-dir", &dir];
@@ -198,7 +198,7 @@ async fn append(
     Ok(())
 }
 
-/// One start in this process; prints its phases as JSON.
+/// Measures one startup in this process, and prints its phases as JSON.
 pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
     let (phases, replicas) = measure(arguments)?;
     print_json(&phases)?;
@@ -207,7 +207,7 @@ pub(crate) fn run_one(arguments: &OneArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens, loads and catches up.
+/// Opens the log and the snapshot store, loads the snapshots and replays the log tail, timing each phase.
 pub(crate) fn measure(arguments: &OneArguments) -> anyhow::Result<(Phases, Vec<Replica>)> {
     let dir = &arguments.data_dir;
     let runtime = runtime()?;

@@ -7,9 +7,9 @@ use quorate_state::map::TtlMap;
 
 /// Bytes of every key, without its namespace.
 pub(crate) const KEY_BYTES: usize = 16;
-/// Commands in each entry of a filling.
+/// The number of commands per entry when a benchmark fills a map.
 pub(crate) const FILL_BATCH: u64 = 64;
-/// Half of every value differs from all others, in blocks of so many bytes.
+/// The size in bytes of the alternating random and constant blocks of a value.
 const BLOCK: usize = 16;
 
 /// Mixes a number's bits, one to one (the finalizer of SplitMix64, Steele et al. 2014).
@@ -74,10 +74,11 @@ pub(crate) fn apply(map: &mut TtlMap, mut entries: impl Iterator<Item = CommandB
     entries.try_for_each(|entry| Ok(map.apply(&entry).map(drop)?))
 }
 
-/// Returns a pseudo-random permutation of `0..count`.
+/// Returns a pseudo-random permutation of `0..count`. `round` is the seed that selects the permutation.
 pub(crate) fn shuffled(count: u64, round: u64) -> impl Iterator<Item = u64> {
-    // A Feistel network over the next even power of two, walked until it falls below `count` (Black and
-    // Rogaway, "Ciphers with Arbitrary Finite Domains", 2002).
+    // A Feistel network permutes the smallest range with an even number of bits that contains `count`. It
+    // is applied again until the result is below `count` (cycle walking: Black and Rogaway, "Ciphers with
+    // Arbitrary Finite Domains", 2002).
     let half_bits = u64::BITS.saturating_sub(count.leading_zeros()).div_ceil(2).max(1);
     let mask = (1_u64 << half_bits) - 1;
     let permute = move |number: u64| {

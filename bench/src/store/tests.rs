@@ -63,7 +63,7 @@ fn a_start_loads_every_group_and_its_tail() {
     for parallel in [false, true] {
         let (phases, replicas) = start_in(dir.path(), parallel);
         assert_eq!((phases.keys, phases.entries), (2000, 128));
-        // Every command of snapshot and tail took one version.
+        // Every command in the snapshots and in the log tails increased a map's version by one.
         let versions: u64 = replicas.iter().map(|replica| replica.map().read().version()).sum();
         assert_eq!(versions, 2000 + 128 * test_data::FILL_BATCH);
     }

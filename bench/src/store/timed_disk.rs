@@ -1,7 +1,8 @@
-//! A WAL disk wrapper that times the syncs of the writer thread.
+//! A wrapper around the disk of the write-ahead log, with which `store log` times the syncs of the log's
+//! writer thread.
 //!
-//! Syncs of the preallocation thread are not counted. A rotation is the writer's first sync of a different
-//! file.
+//! Syncs of the preallocation thread are not counted. A rotation to the next segment is recognized by the
+//! writer's first sync of a different file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,8 +25,8 @@ pub(crate) struct Syncs {
     pub(crate) times: Histogram<u64>,
     /// Changes from one segment to the next.
     pub(crate) rotations: u64,
-    /// The longest time from the end of a segment's last sync to the end of the next one's first, with
-    /// entries waiting all the time if the load is a closed loop.
+    /// The longest time from the end of a segment's last sync to the end of the next segment's first sync.
+    /// In a closed loop, entries are waiting during all of this time.
     pub(crate) rotation_max: Duration,
     last: Option<(u64, Instant)>,
     writer: Option<ThreadId>,

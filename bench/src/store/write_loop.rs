@@ -1,5 +1,8 @@
-//! Drives one replica like a leader: all due writes are batched into one entry, which is appended, synced and
-//! applied before the next. Ticks advance group time while any key has an expiry time.
+//! The write load of the `store expiry` and `store snapshot` benchmarks.
+//!
+//! It drives one replica like a leader: all writes whose scheduled time has come are batched into one
+//! entry, which is appended, synced and applied before the next. While any key has an expiry time, ticks
+//! (entries without commands) keep the group's clock advancing.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +21,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(1);
 
 /// Writes at a fixed rate.
 pub(crate) struct Driver<F> {
-    /// Group time counts from here.
+    /// The instant at which group time is zero.
     zero: Instant,
     schedule: Schedule,
     /// Returns the command for operation `k`.
@@ -30,7 +33,7 @@ pub(crate) struct Driver<F> {
 pub(crate) struct Samples {
     /// From when a write was due to when it was applied.
     pub(crate) writes: Histogram<u64>,
-    /// Applying one entry.
+    /// The time to apply each entry.
     pub(crate) applies: Histogram<u64>,
     start: Instant,
     end: Instant,
@@ -43,7 +46,7 @@ impl Samples {
         Ok(Self { writes: histogram()?, applies: histogram()?, start: now, end: now })
     }
 
-    /// From the beginning to the end of the last step.
+    /// Returns the seconds from the creation of these samples to the last applied entry.
     pub(crate) fn seconds(&self) -> f64 {
         (self.end - self.start).as_secs_f64()
     }
@@ -55,7 +58,7 @@ impl Samples {
 }
 
 impl<F: FnMut(u64) -> Command> Driver<F> {
-    /// `rate` writes each second from now on, made by `command`.
+    /// Creates a driver that makes `rate` writes per second, starting now. `command` generates each write.
     pub(crate) fn new(zero: Instant, rate: u64, command: F) -> Self {
         let now = Instant::now();
         Self { zero, schedule: Schedule::new(now, rate), command, last_entry: now }

@@ -28,8 +28,8 @@ pub(super) fn get(key: &[u8], serializable: bool) -> Bytes {
     })
 }
 
-/// `RangeRequest { key = 1, range_end = 2, limit = 3, serializable = 7 }`: up to `keys` keys from this one
-/// on.
+/// `RangeRequest { key = 1, range_end = 2, limit = 3, serializable = 7 }`: up to `keys` keys, starting at
+/// `from`.
 pub(super) fn scan(from: &[u8], keys: u32, serializable: bool) -> Bytes {
     framed(|out| {
         bytes(1, from, out);
@@ -93,7 +93,7 @@ fn bytes(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Zero is the default value, and is omitted.
+/// Appends a varint field. Protocol Buffers omit a field whose value is the default, zero.
 fn number(field: u64, value: u64, out: &mut Vec<u8>) {
     if value != 0 {
         push_varint(field << 3 | VARINT, out);

@@ -16,7 +16,7 @@ use crate::driver::{Connection, Driver, Reply, Request, TimedReply};
 use crate::load::arguments::Consistency;
 use crate::load::keys::Shape;
 
-/// Where a node of `quorate demo` listens for clients of a cluster.
+/// Where a node of `quorate demo` listens for Redis Cluster clients.
 pub(crate) const ENDPOINT: &str = "127.0.0.1:7370";
 /// The number of redirects after which a `MOVED` counts as an error.
 const REDIRECTS_MAX: usize = 5;
@@ -68,11 +68,11 @@ impl Driver for ClusterDriver {
 #[derive(Debug)]
 pub(crate) struct ClusterConnection {
     driver: ClusterDriver,
-    /// By the node's number.
+    /// The connection and the pending requests of each node, indexed by the node's number in the slot map.
     nodes: Vec<NodeBatch>,
 }
 
-/// One node's connection, and its share of the batch.
+/// The connection to one node, and the requests of the current batch that go to that node.
 #[derive(Debug, Default)]
 struct NodeBatch {
     connection: Option<StreamConnection<Resp>>,
@@ -123,7 +123,7 @@ impl ClusterConnection {
     }
 
     /// Collects the replies. If `may_redirect` is set, requests that got `MOVED` are reassigned instead.
-    /// Returns whether any were.
+    /// Returns whether any request was reassigned.
     fn collect(&mut self, replies: &mut Vec<TimedReply>, may_redirect: bool) -> anyhow::Result<bool> {
         let mut redirected = Vec::new();
         for (node, part) in self.nodes.iter_mut().enumerate() {

@@ -48,7 +48,7 @@ impl Driver for RespDriver {
 #[derive(Debug, Clone)]
 pub(crate) struct Resp {
     pub(crate) shape: Shape,
-    /// Only Quorate supports this.
+    /// The read consistency level to set on each connection. Only Quorate supports this.
     pub(crate) consistency: Option<Consistency>,
     /// Whether a batch with a write waits for the disks of the primary and of one replica.
     pub(crate) waitaof: bool,

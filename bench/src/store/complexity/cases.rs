@@ -1,13 +1,13 @@
-//! The data and the commands of the complexity audit.
+//! The data and the commands that the `store complexity` benchmark measures.
 //!
-//! A case is one or more commands, separated by `; `. Only the last is measured. For a size of N, these
-//! placeholders are replaced:
+//! A case is one or more commands, separated by `; `. Only the last command is measured. For a size of N,
+//! these placeholders are replaced:
 //!
 //! - `{n}`, `{half}`: N and N / 2.
-//! - `{i}`: a number below N that differs in each run.
-//! - `{member}`: the member with that number.
+//! - `{i}`: a number below N that differs each time the case is repeated.
+//! - `{member}`: the member with the number `{i}`.
 //! - `{members}`, `{pairs}`, `{scored}`, `{places}`: N members: alone, with values, with scores or with
-//!   positions.
+//!   geographic positions.
 //! - `{bytes}`: a string of 16 N bytes.
 //! - `{reply}`: the reply of the previous command.
 
@@ -16,7 +16,8 @@ use quorate_commands::protocol::Value;
 
 use super::Complexity;
 
-/// The commands that create the data. One with a divisor runs N / divisor times, with `{i}` counting from 0.
+/// The commands that create the data, each with an optional divisor. A command with a divisor runs N /
+/// divisor times, with `{i}` counting from 0. The other commands run once.
 pub(super) const SETUP: [(&str, Option<u32>); 19] = [
     ("SET k{i} 1", Some(1)),
     ("SET big {bytes}", None),
@@ -41,8 +42,8 @@ pub(super) const SETUP: [(&str, Option<u32>); 19] = [
     ("XREADGROUP GROUP g c{i} COUNT 10 STREAMS consumers >", Some(100)),
 ];
 
-/// The cases by their complexity. That of a command which stops early, such as `LREM`, counts the elements
-/// that Redis visits.
+/// The cases, grouped by their documented complexity. A command that stops early, such as `LREM`, is
+/// classified by the number of elements that Redis visits.
 pub(super) const CASES: [(Complexity, &[&str]); 4] = [
     (Complexity::Constant, CONSTANT),
     (Complexity::Log, LOG),

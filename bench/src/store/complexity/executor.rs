@@ -1,4 +1,6 @@
-//! Executes Redis commands on one map, with the planners and the state machine of a node but without a log.
+//! Executes Redis commands for the `store complexity` benchmark. As in a node, each command is planned
+//! (translated into reads and state machine commands) and applied to a map, but there is no Raft log and no
+//! network.
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
@@ -39,7 +41,8 @@ impl Executor {
         Self { map: self.map.frozen_view(), context: self.context }
     }
 
-    /// Executes a command. An error reply is an error, because its time says nothing about the command.
+    /// Executes a command. An error reply is returned as `Err`, because the time of a failed command says
+    /// nothing about its complexity.
     pub(super) fn call(&mut self, arguments: &[Bytes]) -> anyhow::Result<Value> {
         let (name, rest) = arguments.split_first().context("the command is empty")?;
         let command = find(name).with_context(|| format!("unknown command {name:?}"))?;
@@ -68,7 +71,8 @@ impl Executor {
                 &mut reads.iter().map(|(key, part)| self.read(key, part)).collect::<Vec<_>>(),
             ),
             Plan::Write { mut commands, builder } => {
-                // In a server, the node gives an idempotent command its budget.
+                // In a server, the node fills in the memory budget of an idempotent command. Here it is
+                // unlimited.
                 if let [Command::Idempotent(once)] = &mut commands[..] {
                     once.request.budget_bytes = u64::MAX;
                 }
@@ -118,7 +122,8 @@ impl Executor {
         Applied { reply, time_ms: TIME_MS }
     }
 
-    /// Does one group's share of a command on the keyspace. Returns the number of keys that it found.
+    /// Executes one group's part of a command on the whole keyspace, such as `SCAN`. Returns the number of
+    /// keys that it found.
     fn on_keyspace(&mut self, operation: &KeyspaceOp) -> usize {
         match operation {
             KeyspaceOp::Scan(scan) => self.scan(scan.limit),
@@ -158,8 +163,8 @@ impl Executor {
 
 #[cfg(test)]
 impl Executor {
-    /// Returns the commands that stand for a Redis command in `MULTI`. There are none if it always runs
-    /// outside the log.
+    /// Returns the state machine commands that a Redis command puts into the log inside `MULTI`. There are
+    /// none if the command always runs outside the log.
     pub(super) fn logged_commands(&self, arguments: &[Bytes]) -> Vec<Command> {
         let get = |(key, part)| Command::Get(quorate_state::command::Get { key, part });
         match find(&arguments[0]).unwrap().plan(&self.context, &arguments[1..]).unwrap() {

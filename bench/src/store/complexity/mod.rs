@@ -16,12 +16,13 @@ use self::executor::Executor;
 use super::map::cpu_time;
 use super::result_table::{self, Table};
 
-/// The most runs of a case. The fastest counts, which leaves out the copy that the first write to shared data
-/// makes.
+/// The maximum number of times that a case is repeated. Only the fastest time counts, because the first
+/// write to copy-on-write data also pays for copying it.
 const RUNS_MAX: usize = 12;
 /// A case whose cost depends on the size is not repeated after this much CPU time.
 const REPEAT_WITHIN: Duration = Duration::from_millis(100);
-/// How much more than documented a time may grow. Large data does not fit into the CPU's caches.
+/// The factor by which a command's time may grow faster than its documented complexity. The margin is
+/// needed because large data does not fit into the CPU's caches.
 const CACHE_FACTOR: f64 = 16.0;
 
 /// Arguments of `store complexity`.
@@ -162,9 +163,9 @@ mod tests {
         assert_eq!(covered, all);
     }
 
-    /// The audit shows that no command is slower than its documented complexity. This shows that the linear
-    /// ones pay for their time in some budget, and that a log entry cannot repeat a command beyond that
-    /// budget.
+    /// The benchmark shows that no command is slower than its documented complexity. This test shows that
+    /// the work of each linear command is charged to a budget, and that a log entry cannot repeat the
+    /// command beyond that budget.
     #[test]
     fn no_command_can_be_repeated_in_the_log_without_limit() {
         const SIZE: u32 = 4_000;

@@ -1,4 +1,6 @@
-//! The appender tasks of `store log`, and the pacer that releases their scheduled entries.
+//! The appender tasks of the `store log` benchmark. Each appends an entry to the write-ahead log, waits
+//! until it is durable, and records the latency. With `--rate`, the main thread paces the appenders by
+//! adding a semaphore permit for each append whose scheduled time has come.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +21,7 @@ use crate::store::test_data;
 const RETAINED_ENTRIES: u64 = 10_000;
 /// Entries appended between two purges of a group.
 const PURGE_EVERY: u64 = 1_000;
-/// How often entries that came due are released.
+/// How often the main thread adds permits for the appends that have become due.
 const RELEASE_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A group and its next log index.
@@ -110,7 +112,7 @@ impl Shared {
         }
     }
 
-    /// In an open loop, lets the appenders have what came due.
+    /// In an open loop, adds a permit for each append that has become due since the last call.
     fn release(&self, released: &mut Schedule) {
         if let Some((_, due)) = &self.due {
             let pieces = released.take_due(Instant::now(), u64::from(u32::MAX));

@@ -94,7 +94,7 @@ impl<'a> DiskUsage<'a> {
         Self { log, dir, before: log.stats(), start: Instant::now(), sample_count: 0, table }
     }
 
-    /// Adds a row when the next is due.
+    /// Adds a row to the table if it is time for the next sample.
     fn sample(&mut self) -> anyhow::Result<()> {
         if self.start.elapsed() < SAMPLE_INTERVAL * self.sample_count {
             return Ok(());
@@ -147,7 +147,7 @@ fn summary(
     table
 }
 
-/// Appends `bytes` of entries to one more group, some at a time.
+/// Appends `bytes` of entries to the lagging group, one entry at a time.
 async fn fill_lagging(log: &SharedLog, group: GroupId, bytes: u64) -> anyhow::Result<()> {
     let payload = test_data::value(0, 64 << 10);
     for index in 0..bytes.div_ceil(payload.len() as u64) {
