@@ -50,8 +50,8 @@ const FILES: &[(&str, &[u8])] = files! {
     "overview.js" "nodes.js" "groups.js" "actions.js" "slots.js" "namespaces.js" "keys.js" "entry.js" "operations.js"
 };
 
-/// All links are relative, so that a proxy can serve the console under a path prefix. Those of the page are
-/// therefore right for only one of its paths, to which the others redirect.
+/// Returns the routes of the console. All links are relative, so that a proxy can serve the console under a
+/// path prefix. The page's links therefore work only at `/console`, and its other paths redirect there.
 pub(crate) fn routes() -> Vec<HttpRoute> {
     let redirect = |path, to: &'static str| {
         let handler = move || async move { Redirect::temporary(to) };

@@ -1,4 +1,9 @@
-//! The extractors that handlers of several resources share.
+//! The axum extractors that the handlers of several resources share: the caller and deadline, path
+//! parameters, and the request body.
+//!
+//! The router authenticates a request and parses its query first, and stores the results in the request's
+//! extensions as `Admitted`. The extractors read them from there. Each extractor also implements `Input`,
+//! whose `declare` adds the extractor's parameters and possible errors to the declaration of the route.
 
 use std::sync::Arc;
 
@@ -33,7 +38,8 @@ pub(crate) struct Admitted {
     pub(crate) caller: Option<Caller>,
     pub(crate) query: Query,
     pub(crate) deadline: Instant,
-    /// `None` if the body is empty. It is shared, so that a handler that runs again can read it again.
+    /// `None` if the body is empty. It is shared, so that a handler can read it again when the router
+    /// repeats the handler with newer namespace metadata.
     pub(crate) body: Option<Arc<Mutex<Body>>>,
 }
 
@@ -104,7 +110,7 @@ impl FromRequestParts<AppState> for AdminRequest {
 
     async fn from_request_parts(parts: &mut Parts, _: &AppState) -> Result<Self, ApiError> {
         let DataRequest { caller, query, deadline } = DataRequest::of(parts)?;
-        // An invalid value must be refused before an operation starts.
+        // `wait` is used only after an operation has started, so an invalid value must be refused here.
         query.wait("wait")?;
         Ok(Self { caller, query, deadline })
     }
@@ -180,7 +186,7 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    /// Reads the body. One that declares more than `bytes_max` is rejected unread.
+    /// Reads the body. A body whose declared length exceeds `bytes_max` is rejected without being read.
     pub(crate) async fn bytes(self, bytes_max: usize) -> Result<Bytes> {
         let Some(shared) = self.body else { return Ok(Bytes::new()) };
         let body = std::mem::take(&mut *shared.lock());
@@ -199,7 +205,7 @@ impl RequestBody {
         Ok(text)
     }
 
-    /// Reads and parses a JSON object that contains no values of keys.
+    /// Reads and parses a JSON object, within the size limit for bodies that carry no cached values.
     pub(crate) async fn object<T: DeserializeOwned>(self, app: &AppState) -> Result<T> {
         request_body::object(&self.json_text(app.body_bytes_max()).await?)
     }

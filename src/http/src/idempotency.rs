@@ -1,5 +1,9 @@
-//! The headers with which a client retries a write safely: `Idempotency-Key`
-//! (draft-ietf-httpapi-idempotency-key-header), its validity, and what the response says about both.
+//! The headers with which a client retries a write safely.
+//!
+//! A request has an `Idempotency-Key` (draft-ietf-httpapi-idempotency-key-header), and may state in
+//! `X-Quorate-Valid-Until-Ms` how long it is valid. The response says in `X-Quorate-Stored` whether its
+//! result is stored, so that every retry gets the same one. It also reports the *cluster time*, the
+//! replicated clock in which the validity is stated.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -98,8 +102,8 @@ fn parse_valid_until(value: &HeaderValue) -> Result<u64> {
     })
 }
 
-/// Completes a response, which may be an error. A header marks it if it is the stored result of an earlier
-/// request with the same idempotency key.
+/// Adds `X-Quorate-Stored: true` to a response, which may be an error, if `is_stored`. Every request with
+/// the same idempotency key then gets this result.
 pub(crate) fn marked(response: ApiResult, is_stored: bool) -> ApiResult {
     if !is_stored {
         return response;

@@ -28,7 +28,8 @@ pub(crate) fn parse_request(parts: &Parts) -> Result<DataPath> {
     let path = parse(parts.uri.path())?;
     let bad_key = |detail: &str| Error::not_applied(ErrorKind::BadKey, detail);
     let Some(encoded) = parts.headers.get(KEY) else {
-        // An unset shell variable produces this path far more often than a client means the empty key.
+        // A path without a key usually comes from an unset shell variable. Clients rarely mean the empty
+        // key.
         if path.key.is_empty() {
             return Err(bad_key(
                 "the path has no key after the namespace; append one, or send it in base64 in the header \
@@ -59,7 +60,8 @@ pub(crate) fn explain_namespaces(error: Error, path: &str) -> Error {
     error
 }
 
-/// Keeps HTTP caches from confusing the keys that share the path of the empty key.
+/// Adds a `Vary` header. All keys that are sent in `X-Quorate-Key` share one path, so an HTTP cache would
+/// otherwise confuse them.
 pub(crate) fn vary_by_key(response: &mut Response) {
     response.headers_mut().append(header::VARY, HeaderValue::from(KEY));
 }

@@ -1,4 +1,10 @@
-//! Single-key requests: the parsing, authorisation and execution steps shared by all key handlers.
+//! Single-key requests: the parsing, authorisation and execution steps that the handlers of `/v1/kv` and
+//! `/v1/raw` share.
+//!
+//! The extractors `KeyRead` and `KeyWrite` parse a request and check the caller's permission. The handler
+//! then passes them to `read_key` or `KeyWrite::write`, which call the node. A write can carry a *fence*,
+//! the condition that a lock is still held with a given fencing token, or the token of a *fill lease*, the
+//! exclusive right to fetch a missing key from its origin.
 
 use std::time::Duration;
 
@@ -306,7 +312,8 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
         }
     };
 
-    // All uncached values share one version, so an ETag cannot validate the client's copy.
+    // A value that came from the origin without being cached always has version 0, so an ETag cannot
+    // validate the client's copy of it.
     let known = cached.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
     loaded.complete(&mut found);
     match &found.entry {

@@ -20,7 +20,8 @@ pub const EXPLAINED_BODY_BYTES_MAX: usize = 1 << 20;
 pub const JSON_ELEMENTS_MAX: usize = 4 << 20;
 /// Maximum number of commands in one request to `/v1/redis/pipeline` or `/v1/redis/multi-exec`.
 pub const REDIS_COMMANDS_MAX: usize = 10_000;
-/// Each time this many more bytes of a request body have arrived, the rest gets the default request timeout.
+/// Each time this many more bytes of a request body have arrived, the deadline for reading the rest is
+/// extended to a full request timeout.
 pub const BODY_PROGRESS_BYTES: usize = 4 << 20;
 /// Maximum number of operations in one `POST /v1/batch`.
 pub const BATCH_OPERATIONS_MAX: usize = 1000;
@@ -51,7 +52,8 @@ pub const REPORTED_KEYS_DEFAULT: usize = 20;
 
 /// The length from which a request body waits for capacity in the client buffers before it is read, in bytes.
 pub(crate) const HTTP_QUEUED_BODY_BYTES_MIN: usize = 64 << 10;
-/// Such bodies may take the limit of the client buffers divided by this number.
+/// Together, the large request bodies that have been admitted may use the memory limit of the client
+/// buffers divided by this number.
 pub(crate) const HTTP_QUEUED_BODIES_DIVISOR: usize = 2;
-/// How long one of them waits at most.
+/// The longest time for which a large request body waits for capacity. It is then read anyway.
 pub(crate) const HTTP_BODY_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -143,7 +143,8 @@ pub async fn serve_with_grace_period(
             tokio::select! {
                 biased;
                 () = served => {}
-                // Health checks need no token, so only hyper's timeout ends an idle connection.
+                // An unauthenticated connection has no time limit here, because health checks need no
+                // token. It ends if another connection displaces it, or at hyper's idle timeout.
                 () = displaced.wait(std::future::pending()) => {}
             }
         });
@@ -167,8 +168,8 @@ pub async fn serve_with_grace_period(
     Ok(())
 }
 
-/// The future is boxed, so that the code for requests is compiled in this crate, and not in each one that
-/// calls `serve`.
+/// Completes the TLS handshake, if any, and serves a connection. The future is boxed, so that the code for
+/// requests is compiled in this crate, and not in each crate that calls `serve`.
 fn handle_connection(
     stream: TcpStream,
     ticket: Arc<Ticket>,

@@ -11,8 +11,8 @@ use serde::Serialize;
 
 use crate::etag;
 
-/// A relative reference with a full path, which RFC 9457 allows. It identifies the problem, and is not
-/// served.
+/// The prefix of a problem's `type`. It is a relative reference with a full path, which RFC 9457 allows.
+/// The URI only identifies the kind of problem: no page is served there.
 const TYPE_PREFIX: &str = "/problems/";
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 

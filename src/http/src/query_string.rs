@@ -59,7 +59,8 @@ impl Query {
         self.get(name).map(parse).transpose()
     }
 
-    /// Returns the end of the `timeout` parameter, or else of `default`.
+    /// Returns the request's deadline: the current time plus the `timeout` parameter, or else plus
+    /// `default`.
     pub(crate) fn deadline(&self, default: Duration) -> Result<Instant> {
         Ok(Instant::now() + self.wait("timeout")?.unwrap_or(default))
     }

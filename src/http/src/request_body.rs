@@ -20,8 +20,8 @@ use crate::problem::bad_request;
 
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Reads a request body. One that declares more than `bytes_max` is rejected unread. The progress of a large
-/// body extends the deadline.
+/// Reads a request body. A body whose declared length exceeds `bytes_max` is rejected without being read.
+/// The progress of a large body extends the deadline.
 pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Deadline) -> Result<Bytes> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));

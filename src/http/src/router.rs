@@ -1,7 +1,8 @@
-//! Builds the routers from the declarations of the routes.
+//! Builds the axum routers from the declarations of the routes: one for a started node, and one for a node
+//! that is still starting.
 //!
-//! One function takes each request through authorisation, the check of its inputs and its handler. As tower
-//! layers, each of these steps would cost more than reading a key.
+//! `Endpoint` takes each request through authorisation, the check of its inputs and its handler. These
+//! steps are plain function calls, because as tower layers, each would cost more than reading a key.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -62,7 +63,7 @@ pub(crate) fn startup_router(starting: Starting) -> Router {
     router.fallback(health::starting).with_state(starting)
 }
 
-/// A route at one of its patterns.
+/// A route, together with the path pattern under which it is registered. A route for keys has two patterns.
 #[derive(Clone, Copy)]
 struct Endpoint {
     route: &'static HttpRoute,
@@ -152,7 +153,8 @@ async fn unknown_method(State(app): State<AppState>, parts: Parts) -> Response {
     refuse(&app, &parts, Error::not_applied(ErrorKind::MethodNotAllowed, detail))
 }
 
-/// Responds to a request that matches no route. Only an administrator learns that it does not exist.
+/// Responds to a request that matches no route. Only an administrator learns that the route does not exist.
+/// Other callers get an authentication or permission error.
 fn refuse(app: &AppState, parts: &Parts, error: Error) -> Response {
     if let Err(refusal) = auth::admit(&app.node, parts, RouteAccess::Admin) {
         return *refusal;

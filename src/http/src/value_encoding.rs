@@ -111,7 +111,7 @@ pub(crate) enum ValueView<'a> {
 }
 
 impl<'a> ValueView<'a> {
-    /// Only bytes that are not UTF-8 are returned in base64.
+    /// Chooses the form for a stored value. Only bytes that are not UTF-8 are returned in base64.
     pub(crate) fn new(bytes: &'a [u8], content: &'a Content) -> Self {
         let view = match content.base() {
             Content::Collection(collection) => Some(CollectionView::new(collection).into_value_view()),

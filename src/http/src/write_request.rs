@@ -86,7 +86,7 @@ pub(crate) enum WriteOperation {
 impl<'a> OperationFields<'a> {
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self> {
         request_body::object(text).map_err(|error| {
-            // The message of serde would list the fields of all operations.
+            // serde's message for an unknown field would list the fields of all operations, so replace it.
             let known = Self::default().fields().map(|(name, _)| name);
             let names = field_names(text).unwrap_or_default();
             match names.keys().find(|name| !known.contains(&name.as_str())) {

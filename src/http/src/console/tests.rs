@@ -133,7 +133,8 @@ fn scripts_import_existing_files_and_avoid_html_injection() {
     }
 }
 
-/// Otherwise the browser discovers scripts one import at a time, which is slow on a high-latency link.
+/// The page must name every script. Otherwise the browser discovers them one import at a time, which is
+/// slow on a high-latency link.
 #[test]
 fn page_references_every_script() {
     for (name, _) in scripts() {

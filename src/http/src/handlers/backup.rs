@@ -152,7 +152,7 @@ async fn import(State(app): State<AppState>, request: NamespaceWrite, body: Requ
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let keys = read_keys(Decoder::new(body)).map_err(invalid_import)?;
     let prepare = |copied: CopiedKey| {
-        // Only memory limits a collection.
+        // `--value-max` applies only to strings. Only memory limits the size of a collection.
         let len = copied.entry.as_ref().map_or(0, |entry| match entry.content {
             Content::Collection(_) => 0,
             _ => entry.uncompressed_bytes(),
@@ -186,13 +186,15 @@ async fn import_functions(
     let namespace = app.node.namespace(&name)?;
     let body = body.bytes(IMPORT_BODY_BYTES_MAX).await?;
     let function = function_command(Decoder::new(body)).map_err(invalid_import)?;
-    // The libraries are stored in the meta group, so no data group would notice a deleted namespace.
+    // The libraries are stored in the meta group, so no data group would refuse this write if the namespace
+    // had been deleted. Confirm explicitly that the namespace still exists.
     let key = Key::new(namespace, b"").map_err(Error::internal)?;
     app.node.namespaces().confirm(&key, admin.deadline).await.map_err(nothing_written)?;
     let select = vec![Bytes::from_static(b"SELECT"), Bytes::from(namespace.to_string())];
     let redis = app.node.resp_bridge().redis();
     let redis = redis.ok_or_else(|| Error::not_applied(ErrorKind::NotReady, "the node is stopping"))?;
-    // A transaction, so that a refused `SELECT` cannot send the library to another database.
+    // The two commands run as a transaction, so that the library cannot reach another database if `SELECT`
+    // is refused.
     let caller = admin.caller.clone();
     let commands =
         JsonCommands { caller, commands: vec![select, function], is_transaction: true, base64: false };

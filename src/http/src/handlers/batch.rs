@@ -1,13 +1,15 @@
-//! `POST /v1/batch`: executes independent operations on any keys. Results are in request order, each with its
-//! own status.
+//! `POST /v1/batch`: executes independent operations on any keys. Results are in request order, each with
+//! its own status.
 //!
 //! An operation sees the effect of earlier operations of the batch on its key. To achieve this, the
-//! operations of each group are split into runs of only reads or only writes, which execute sequentially.
-//! (With `consistency=local`, a replica may not have applied the previous run yet.) An invalid operation gets
-//! its own 400 and does not affect the others. A malformed body is rejected before anything executes.
+//! operations of each group are split into *runs* of consecutive reads or consecutive writes, which execute
+//! one after the other. (With `consistency=local`, a replica may not have applied the previous run yet.) An
+//! invalid operation gets its own 400 and does not affect the others. A malformed body is rejected before
+//! anything executes.
 //!
-//! With an `Idempotency-Key`, each write has its own record. A repetition executes the reads again, and the
-//! writes that have no record.
+//! With an `Idempotency-Key`, the result of each write is *stored* in an idempotency record of its own. If
+//! the client repeats the batch, the writes that have a record return their stored results. The reads and
+//! the other writes execute again.
 
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
@@ -87,7 +89,7 @@ struct Batch<'a> {
     deadline: Instant,
 }
 
-/// An operation, and its place in the batch.
+/// An operation, and its position in the batch.
 struct Placed {
     operation: Result<BatchOperation>,
     position: usize,
@@ -105,7 +107,7 @@ struct Executed {
 /// The result of an operation, or the reason why no group has executed it.
 type ItemResult = Result<Executed>;
 
-/// What a preview shows instead of the value.
+/// What a read with `?preview` returns instead of the value: its size and its first bytes.
 #[derive(Serialize)]
 struct Preview {
     size: u64,
@@ -125,7 +127,8 @@ pub(super) fn routes() -> Vec<HttpRoute> {
         {"op": "get", "key": "user:42"}]}"#;
     vec![
         HttpRoute::post("/v1/batch", RouteAccess::Keys, batch)
-            // The handler repeats single operations instead.
+            // The router must not repeat the whole batch if a namespace name was resolved with outdated
+            // metadata. The handler repeats only the affected operations.
             .resolves_names(false)
             .named("batch", "Execute independent operations on any keys, in order")
             .details(
@@ -166,7 +169,8 @@ async fn batch(
     let mut resolution = app.node.namespaces().resolution();
     let mut results = BTreeMap::new();
     let mut pending: Vec<usize> = (0..operations.len()).collect();
-    // Only the operations that old metadata has made fail are repeated, because the others have taken effect.
+    // An operation can fail because this node resolved its namespace with outdated metadata. Only those
+    // operations are repeated, because the others have taken effect.
     while !pending.is_empty() {
         let attempted = resolution.attempt(pin!(parse_and_run(batch, &operations, &pending))).await;
         results.extend(pending.iter().copied().zip(attempted));
@@ -185,13 +189,15 @@ async fn batch(
     respond(results.into_values().collect(), batch.idempotency_key)
 }
 
-/// Builds the response. It is stored as a whole if it has writes, and the results of all of them are stored.
+/// Builds the response. It is marked as stored (`X-Quorate-Stored`) if the batch has writes, and the
+/// results of all of them are stored.
 fn respond(results: Vec<ItemResult>, idempotency_key: Option<&IdempotencyKey>) -> ApiResult {
     let is_stored = |result: &ItemResult| result.as_ref().map_or(Some(false), |executed| executed.is_stored);
     let has_stored = results.iter().any(|result| is_stored(result) == Some(true));
     let has_unstored = results.iter().any(|result| is_stored(result) == Some(false));
 
-    // A batch that has nothing to replay is refused like one without an idempotency key.
+    // A batch whose user is over the rate limit gets this far only so that it can return stored results. If
+    // it has none, it is refused like a batch without an idempotency key.
     if let Some(refusal) = idempotency_key.and_then(|key| key.refusal.as_ref()).filter(|_| !has_stored) {
         return Err(refusal.clone().into());
     }
@@ -239,7 +245,8 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
 fn written_key(app: &AppState, text: &RawValue, operation: &Result<BatchOperation>) -> Option<Key> {
     match operation {
         Ok(BatchOperation::Write(target, _)) => Some(target.key.clone()),
-        // Permissions and limits can change, and can differ between nodes. A malformed operation stays so.
+        // A repetition may execute this write, because permissions and limits can change, and can differ
+        // between nodes. A malformed operation fails every time.
         Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::TooLarge) => {
             let fields = OperationFields::parse(text.get().as_bytes()).ok()?;
             let target = resolve_key_fields(
@@ -309,12 +316,14 @@ fn condition(fields: &OperationFields<'_>) -> Result<Condition> {
     }
 }
 
-/// Executes a batch, and returns the results in its order. The groups run concurrently, because a run that
-/// waits for an unavailable group would use up the time of the following ones.
+/// Executes a batch, and returns the results in its order. The operations of different groups execute
+/// concurrently. Otherwise a run that waits for an unavailable group would use up the time of later runs.
 async fn run_all(batch: Batch<'_>, operations: &[Placed]) -> Vec<ItemResult> {
-    // A single run is divided among the groups anyway, and has one budget for its values.
+    // A batch of only reads or only writes is passed on whole. The node divides it among the groups anyway,
+    // and applies one size limit to all its values.
     let is_one_run = operations.windows(2).all(|pair| kind_of(&pair[0]) == kind_of(&pair[1]));
-    // With two versions of the slot table, the operations on one key could get different groups.
+    // The slot table is read only once. If it changed in between, two operations on one key could be
+    // assigned to different groups, and lose their order.
     let metadata = batch.app.node.requests().router.metadata().filter(|_| !is_one_run);
 
     let mut by_group: BTreeMap<_, Vec<&Placed>> = BTreeMap::new();
@@ -338,7 +347,7 @@ fn kind_of(placed: &Placed) -> Option<Discriminant<BatchOperation>> {
     placed.operation.as_ref().ok().map(discriminant)
 }
 
-/// Executes consecutive operations of one kind together. Returns their results in order.
+/// Executes the operations one run at a time. Returns their results in order.
 async fn run_in_order(batch: Batch<'_>, operations: &[&Placed]) -> Vec<ItemResult> {
     let refusal = batch.idempotency_key.and_then(|key| key.refusal.as_ref());
     let mut results = Vec::with_capacity(operations.len());

@@ -110,7 +110,8 @@ async fn show_cluster_slow(State(app): State<AppState>, admin: AdminRequest) -> 
     json(&ClusterSlowView { slow: entries_for(&admin.caller, requests), unreachable })
 }
 
-/// Returns the entries with the keys that the caller may read. The `admin` permission alone allows none.
+/// Converts slow requests to log entries, which show a key only if the caller may read it. The `admin`
+/// permission alone does not allow reading any key.
 fn entries_for(caller: &Caller, requests: Vec<SlowRequest>) -> Vec<SlowLogEntry> {
     let may_read = |key: &LoggedKey| caller.may_read_all(key.namespace, &key.prefix);
     requests.into_iter().map(|request| request.into_entry(may_read)).collect()

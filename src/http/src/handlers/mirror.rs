@@ -1,5 +1,9 @@
-//! `/v1/mirror/{ns}`: the endpoints that `quorate mirror` uses on both clusters. Key states are passed from
-//! one cluster to the other as opaque bytes.
+//! `/v1/mirror/{ns}`: the endpoints with which `quorate mirror` copies a namespace to another cluster.
+//!
+//! The mirror reads the *states* of changed keys from the source cluster, and passes them as opaque bytes
+//! to the destination, which merges them. A state is a key's entry or its deletion, with a rank that
+//! decides which write is newer. A large value is sent in several *parts*, each of which is merged by its
+//! own request.
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, State};
@@ -138,8 +142,8 @@ async fn states(State(app): State<AppState>, request: NamespaceRead, body: Reque
     let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
 
-    // Omit absent keys unless `gone` is set. A changed key that no longer exists causes a later event, and it
-    // may only have been evicted.
+    // Omit absent keys unless `gone` is set. If a changed key no longer exists, the mirror gets a later
+    // watch event for its removal. The key may also have been evicted rather than deleted.
     states.retain(|(_, state)| match state {
         MirroredState::Entry(..) => !only_gone && !state.is_large(),
         MirroredState::Deleted(..) => true,

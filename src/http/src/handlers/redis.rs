@@ -84,7 +84,7 @@ async fn execute(
     }
 
     let replies = redis.run_json(commands);
-    // By default, each command has the timeout that it has on the Redis port.
+    // Without `?timeout=`, each command has the timeout that it has on the Redis port.
     let mut replies = match request.query.wait("timeout")? {
         None => replies.await,
         Some(timeout) => tokio::time::timeout(timeout, replies).await.map_err(|_| {
@@ -153,7 +153,8 @@ fn parse_argument(json: &str) -> Result<Bytes> {
     }
 }
 
-/// Returns what is left of `budget` bytes after `value`, or `None` as soon as they are exceeded.
+/// Subtracts the approximate size of `value` from `budget` bytes. Returns the remainder, or `None` as soon
+/// as the budget is exceeded, so that a large reply need not be traversed completely.
 fn charge(budget: usize, value: &Value) -> Option<usize> {
     let budget = budget.checked_sub(size_of::<Value>())?;
     match value {
@@ -164,7 +165,8 @@ fn charge(budget: usize, value: &Value) -> Option<usize> {
     }
 }
 
-/// Sends a reply. `cause` is the error of the cluster that it reports, if any.
+/// Builds the response for a reply. If the reply reports a failure of the cluster, `cause` is that error,
+/// and determines the status and headers.
 async fn respond(reply: Value, cause: Option<Error>) -> ApiResult {
     let mut headers = HeaderMap::new();
     let status = match cause {

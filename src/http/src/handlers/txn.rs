@@ -120,7 +120,8 @@ async fn txn(
     respond(result, then, otherwise)
 }
 
-/// Parses the fence of a transaction. As for a single key, the lock is in the namespace of the keys.
+/// Parses `X-Quorate-Fence`, which makes the transaction conditional on a lock's fencing token. As for a
+/// single key, the lock is in the namespace of the keys.
 fn fence_of(headers: &HeaderMap, caller: &Caller, command: &Command) -> Result<Option<Fence>> {
     let mut namespaces = command.keys().map(Key::namespace);
     let no_key = || bad_request("a transaction requires at least one comparison or operation");

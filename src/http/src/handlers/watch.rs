@@ -113,7 +113,8 @@ struct WatchStream {
     /// The watched key, if there is only one.
     key: Option<Key>,
     namespace: NamespaceId,
-    /// An epoch in which the name in the request meant `namespace`.
+    /// A namespace epoch (a version of the namespace metadata) in which the name in the request meant
+    /// `namespace`. The stream ends if the namespace is deleted in a later epoch.
     namespace_epoch: u64,
     received_at: Instant,
     /// When to close the stream, if the client set a duration.
@@ -221,8 +222,9 @@ fn parse(namespace: NamespaceId, query: &Query, headers: &HeaderMap) -> Result<W
     Ok(WatchRequest { namespace, watch, cursor, duration: query.wait("for")? })
 }
 
-/// Returns the cursor in an event id. If the name meant another namespace when the id was sent, this is a
-/// cursor of no cluster, from which a watch begins with a reset.
+/// Returns the cursor in an event id. If the id has another database number, the name meant another
+/// namespace when the id was sent. The result is then the default cursor, which matches no cluster, so the
+/// watch begins with a `reset` event.
 fn parse_event_id(text: &str, namespace: NamespaceId) -> Result<WatchCursor> {
     let (cursor, number) = text.split_once('.').unwrap_or((text, "0"));
     let cursor = cursor.parse()?;
@@ -280,7 +282,8 @@ impl WatchStream {
         }
     }
 
-    /// After any change of the user the stream ends, so that the client is checked anew when it resumes.
+    /// Returns whether the caller's credentials are still valid and its user is unchanged. Any change of
+    /// the user ends the stream, so that the client's permissions are checked again when it resumes.
     fn is_permitted(&mut self) -> bool {
         let authenticator = self.node.authenticator();
         let Ok(fresh) = authenticator.refresh(&self.caller) else { return false };

@@ -28,7 +28,8 @@ pub(crate) struct Remote {
     pub(crate) ticket: Arc<Ticket>,
 }
 
-/// Returns the caller of a request that may use a route, or else the refusal.
+/// Authenticates a request, and checks that its caller has the permission that the route requires. Returns
+/// the caller, or else the response that refuses the request.
 pub(crate) fn admit(
     node: &ClusterNode,
     request: &Parts,

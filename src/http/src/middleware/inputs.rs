@@ -79,7 +79,8 @@ pub(crate) async fn check_empty(route: &HttpRoute, body: Body, deadline: Deadlin
     }
 }
 
-/// Monitoring systems add their own parameters to pages that have no options, such as `/metrics`.
+/// Returns whether undeclared inputs are ignored instead of refused. That applies to a `GET` without
+/// options, such as `/metrics`, because monitoring systems add their own parameters.
 fn ignores_inputs(route: &HttpRoute) -> bool {
     route.method == Method::GET && route.parameters.is_empty()
 }

@@ -1,5 +1,6 @@
-//! Per-request instrumentation: assigns the request id, renders errors as problem details, and records traces
-//! and metrics.
+//! The code around every HTTP request. `InstrumentedRouter` assigns the request id, checks the request's
+//! origin and cluster id, and calls the router. It then renders errors as problem details, and records
+//! traces and metrics. The submodules contain the checks and limits that apply before a handler runs.
 
 pub(crate) mod auth;
 pub(crate) mod body_queue;
@@ -31,12 +32,14 @@ use crate::{etag, problem};
 /// The header that names the trace a request belongs to (W3C Trace Context).
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// A stored response is stale after the next write, and a shared cache would serve it without a token. Unlike
-/// `no-store`, this lets a client keep its copy, and validate it with `If-None-Match`.
+/// The default `Cache-Control` of a response. A cached response is stale after the next write, and a shared
+/// cache would serve it to clients without a token. Unlike `no-store`, this value lets a client keep its
+/// copy, and validate it with `If-None-Match`.
 const REVALIDATE: HeaderValue = HeaderValue::from_static("private, no-cache");
 
-/// A proxy that compresses a response also rewrites its `ETag`, which then never matches in `If-Match`.
-/// Responses without an `ETag`, such as scans, may still be compressed.
+/// The `Cache-Control` of a response with an `ETag`. It forbids compression, because a proxy that
+/// compresses a response also rewrites its `ETag`, which then never matches in `If-Match`. Responses
+/// without an `ETag`, such as scans, may still be compressed.
 const REVALIDATE_NO_TRANSFORM: HeaderValue = HeaderValue::from_static("private, no-cache, no-transform");
 
 /// A router wrapped with tracing and metrics. This is not a tower layer, because a layer would cost as much
@@ -97,7 +100,8 @@ impl InstrumentedRouter {
         if let Some(node) = &self.node {
             node.record_latency(Protocol::Http, &stats, took);
             let active = took.saturating_sub(stats.timings.blocked);
-            // Requests that touch no group, such as admin operations, wait by design.
+            // The slow log omits requests that touch no group, such as admin operations, which wait by
+            // design.
             if stats.kind.is_some() && node.slow_log().is_slow(active) {
                 let request_id = id.as_str().to_owned();
                 let slow =

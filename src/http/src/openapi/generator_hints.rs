@@ -46,7 +46,7 @@ fn widen_integer(schema: &mut Map<String, Value>) {
         return;
     }
 
-    // The narrow format was also a bound, which the schema must now state.
+    // The format `int32` also implied a maximum, which the schema must now state explicitly.
     if schema.insert("format".into(), "int64".into()).is_some_and(|format| format == "int32") {
         schema.entry("maximum").or_insert(u32::MAX.into());
     }

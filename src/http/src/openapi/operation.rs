@@ -51,7 +51,8 @@ fn parameters(document: &mut Document, route: &HttpRoute) -> Value {
 }
 
 fn responses(document: &mut Document, route: &HttpRoute, has_content: bool) -> Map<String, Value> {
-    // Routes share the definitions of their errors, so those with further headers need another name.
+    // Routes share the definitions of their error responses by name. With an idempotency key, those
+    // responses have additional headers, so they need another name.
     let takes_key = route.accepts_header(IDEMPOTENCY_KEY.name);
     let (common_headers, variant) =
         if takes_key { (IDEMPOTENCY_HEADERS, "-idempotent") } else { (&[][..], "") };

@@ -175,7 +175,7 @@ fn only_the_console_is_undocumented() {
     }
 }
 
-/// The file is compiled into the server, so it is rewritten only on request.
+/// The file is compiled into the server, so this test rewrites it only on request.
 #[test]
 fn openapi_json_is_up_to_date() {
     let generated = format!("{:#}\n", *DESCRIPTION);

@@ -22,7 +22,7 @@ impl<T> ToSchema for T {}
 /// The schema of a body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Schema {
-    /// One of those in `openapi/schemas`.
+    /// The name of a hand-written schema in `openapi/schemas`.
     Named(&'static str),
     /// A function that returns the name and schema of a type, and then those of the types that it uses.
     #[cfg(test)]

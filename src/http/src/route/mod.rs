@@ -1,7 +1,8 @@
 //! The declaration of a route: its method, path, permission, handler, inputs and description.
 //!
 //! The router and the OpenAPI document are both derived from these declarations. A handler takes axum
-//! extractors, and each of them declares the [`Input`] that it reads. The router refuses all others.
+//! extractors, and each extractor declares the parameters and the body that it reads (see [`Input`]). The
+//! router refuses a request with a query parameter, a condition or a body that its route does not declare.
 
 mod description;
 pub(crate) mod headers;
@@ -86,9 +87,10 @@ impl HttpRoute {
         self
     }
 
-    /// Sets whether the handler runs again if it has resolved the name of a namespace in old metadata
-    /// (`docs/design/metadata.md`), as it does by default with [`RouteAccess::Keys`]. It must then have no
-    /// effect outside a deleted namespace if it fails with `unknown-namespace` or `forbidden`.
+    /// Sets whether the router runs the handler again if it has resolved a namespace name with outdated
+    /// metadata (`docs/design/metadata.md`). That is the default for [`RouteAccess::Keys`]. Such a handler
+    /// must be safe to repeat: if it fails with `unknown-namespace` or `forbidden`, it must have had no
+    /// effect, except in a namespace that has been deleted.
     pub(crate) fn resolves_names(self, resolves_names: bool) -> Self {
         Self { resolves_names, ..self }
     }

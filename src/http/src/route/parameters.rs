@@ -24,11 +24,11 @@ pub(crate) enum Location {
     Header,
 }
 
-/// The valid values of a parameter. Each has a plain schema, because client generators leave out an operation
-/// whose header has `const` or `anyOf`.
+/// The valid values of a parameter. Each kind becomes a simple JSON schema, because client generators leave
+/// out an operation if the schema of one of its headers has `const` or `anyOf`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Values {
-    /// A string with this least and greatest length.
+    /// A string with this minimum and maximum length.
     Text(usize, Option<usize>),
     /// An integer in this inclusive range.
     Number(u64, u64),
