@@ -33,8 +33,8 @@ pub(crate) fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Strin
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Exports all keys and values, sorted. Deadlines are rounded to seconds, because each group has its own
-/// clock and they may differ by a millisecond.
+/// Exports all keys and values, sorted. Expiry times are rounded to seconds, because each group has its own
+/// clock and the clocks may differ by a millisecond.
 fn exported(cluster: &Cluster) -> Vec<String> {
     let rounded = |line: &str| {
         let Some((before, deadline)) = line.split_once("\"expires_at_ms\":") else { return line.to_owned() };
@@ -46,7 +46,7 @@ fn exported(cluster: &Cluster) -> Vec<String> {
     lines
 }
 
-/// Returns a deadline on a whole second, far from the rounding boundary of [`exported`].
+/// Returns an expiry time on a whole second, far from the rounding boundary of [`exported`].
 fn whole_second_in(seconds: u64) -> u64 {
     quorate_runtime::clock::wall_ms() / 1000 + seconds
 }

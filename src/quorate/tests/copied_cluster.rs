@@ -1,4 +1,5 @@
-//! Copies of data directories, and nodes that really have moved, on real processes.
+//! Tests with real processes that a node refuses to start from a copy of another running node's data
+//! directory, while a node that has really moved to a new address starts.
 
 use std::fs;
 use std::process::Command;
@@ -45,7 +46,8 @@ impl Machine {
         .await;
     }
 
-    /// Makes a stopped node's directory that of a process which fell silent before it learned of its copy.
+    /// Removes the record that the node was duplicated from a stopped node's directory. The directory then
+    /// looks like that of a process which stopped before it learned of its copy.
     fn forget_duplicates(&self, name: &str, id: usize) {
         let mut identity = self.identity(name, id);
         identity.as_object_mut().unwrap().remove("duplicated").unwrap();
@@ -101,7 +103,8 @@ async fn copy_finds_an_original_that_has_moved_over_tls() {
         machine.flags.push(format!("--tls-{flag}={}", certs.file(file).display()));
     }
     machine.create(&PRODUCTION, &["copy"]).await;
-    // Two originals exchange their addresses, and only they learn the address of the third.
+    // Two original nodes swap addresses, and the third moves to a new one. The copies do not know that new
+    // address, so they can learn it only from the first two.
     let _originals = machine.start_all("original", &[PRODUCTION[1], PRODUCTION[0], ELSEWHERE[2]]).await;
     machine.await_recorded("original", 3, ELSEWHERE[2]).await;
     for copy in machine.spawn_all("copy", &STAGING) {
@@ -143,7 +146,7 @@ async fn copy_and_original_that_run_at_once_are_refused_until_the_node_is_replac
         assert!(log.contains(&format!("as node 3 at once, at {first} and at {second}")), "{log}");
     }
 
-    // No repair advises to start either directory.
+    // `quorate repair` must report the duplicate instead of advising to start either directory.
     for arguments in [&["repair"][..], &["repair", "--replace-original", "--yes"]] {
         let output =
             quorate().args(arguments).arg("--data-dir").arg(machine.data("copy", 3)).output().unwrap();

@@ -118,7 +118,7 @@ async fn stopping_node_fails_readiness_and_serves_during_the_shutdown_delay() {
     let mut process = Process::start_with(&["--shutdown-delay=1h"]);
     let client = process.ready().await;
     let _other = process.join(2, &[]).await;
-    // The delay depends on this node reaching the other one.
+    // The shutdown delay applies only if this node can reach the other node.
     eventually("the other node is active", async || {
         let nodes = client.get("/v1/cluster/nodes").await.json(200);
         (nodes["nodes"][1]["state"] == "active").then_some(())

@@ -41,7 +41,7 @@ async fn gauge_and_doctor_warn_before_the_budget_is_full_and_their_remedy_works(
     let healthy = run(server, &["doctor"]);
     assert!(healthy.contains("3/3 nodes up") && !healthy.contains("idempotency"), "{healthy}");
 
-    // Both warn while writes are still accepted.
+    // The metric and `quorate doctor` both warn while writes are still accepted.
     let mut sent = 0;
     while metric(client, USED_RATIO).await < 0.8 {
         for _ in 0..10 {
@@ -138,7 +138,8 @@ async fn clients_do_not_see_records_as_keys() {
     let info = redis.call("INFO").await;
     assert!(info.contains("db0:keys=1,expires=0") && info.contains("expired_keys:0"), "{info}");
 
-    // Events and invalidations arrive in order, so those of a last write show that no others are pending.
+    // Events and invalidations arrive in order. Once those of one last write have arrived, no others are
+    // pending.
     redis.call("SET last 1").await;
     for listener in [&mut subscriber, &mut tracker] {
         loop {

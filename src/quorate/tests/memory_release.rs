@@ -6,7 +6,8 @@ use crate::support::{Process, Redis, eventually, request};
 const WRITES: usize = 1000;
 const ROUNDS: usize = 10;
 
-/// Covers the map's pages, the cached log entries, and what the allocator retains of both.
+/// The memory to return consists of the map's pages, the cached log entries, and what the allocator retains
+/// of both.
 #[tokio::test]
 #[ignore = "memory: measures or fills the memory of a node"]
 async fn flushall_returns_memory_to_the_os() {

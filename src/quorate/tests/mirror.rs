@@ -104,7 +104,7 @@ async fn bidirectional_mirrors_converge_despite_interruptions() {
     let pair = Pair::new().await;
     let mut mirrors = [pair.mirror(0).await, pair.mirror(1).await];
     for round in 0..6_usize {
-        // In some rounds one of the mirrors is dead, or both are.
+        // In some iterations one of the mirrors is stopped, or both are.
         for (index, mirror) in mirrors.iter_mut().enumerate() {
             if round >> index & 1 == 1 {
                 mirror.abort();

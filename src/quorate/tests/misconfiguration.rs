@@ -14,7 +14,8 @@ async fn six_nodes_that_expect_three_form_one_cluster() {
     let seeds = [PRODUCTION, STAGING].concat();
     let spawn = |id: usize| machine.spawn_with("six", id, seeds[id - 1], &seeds, &[EXPECT_THREE]);
 
-    // These are as many as expected, but the other half could be forming a cluster too.
+    // Three nodes are as many as `--bootstrap-expect` requires. They must still wait, because the other
+    // three seeds could be forming a cluster too.
     let mut nodes = Vec::from([4, 5, 6].map(spawn));
     nodes[0].waits_because("more than half of the seeds").await;
 

@@ -147,7 +147,7 @@ async fn removed_limits_apply_at_no_leader_and_to_no_script() {
     }
     remove_limits().await;
     fill(cluster.client(1), "default").await;
-    // Evictions travel with the next writes.
+    // Evictions are attached to later writes, so write more keys to trigger any that are pending.
     fill(cluster.client(1), "1").await;
     let found = cluster.client(1).get("/v1/namespaces/default").await.json(200);
     assert_eq!((&found["keys"], &found["expiring"]), (&json!(100), &json!(0)));

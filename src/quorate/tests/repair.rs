@@ -119,7 +119,8 @@ impl Nodes {
         let applied = self.http(0).await.get(&path).await.json(200)["applied"].as_u64();
         for node in NODES {
             let http = self.http(node).await;
-            // The count can be too high, and an entry that changes nothing may not be worth a snapshot.
+            // Either check is enough. The metric can count too many changes, and the snapshot's index can
+            // stay behind if the later entries change nothing.
             let is_current = async || {
                 let covers_all = http.get(&path).await.json(200)["snapshot"].as_u64() >= applied;
                 let metrics = http.get("/metrics").await.body;
@@ -181,7 +182,8 @@ impl Drop for Nodes {
     }
 }
 
-/// The seeded panic is always armed: the repair must work with the binary that has the bug.
+/// Returns a command for the binary with a deliberate bug: applying a write to the key `poison` panics. The
+/// bug is always enabled, because a repair must work with the binary that has the bug.
 fn quorate() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.env_remove("QUORATE_LOG").env("SEEDED_PANIC_KEY", "poison");

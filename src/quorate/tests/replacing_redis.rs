@@ -355,7 +355,8 @@ async fn archive_that_is_unpacked_over_the_volume_stops_the_start() {
     let copy = |from: &Path, to: &Path| {
         assert!(Command::new("cp").arg("-R").arg(from.join(".")).arg(to).status().unwrap().success());
     };
-    // Without a dump, only the node's own files can show the mixture.
+    // Disable the import of a dump file, so that only the node's own files can reveal that two directories
+    // were mixed.
     let command = |dir: &Path| {
         let mut command = command(dir, "");
         command.env("QUORATE_DBFILENAME", "none");

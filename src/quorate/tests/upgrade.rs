@@ -41,12 +41,12 @@ const CONTENTS: &[(&str, &str)] = &[
     ("DBSIZE", ":26"),
 ];
 
-/// Commands that return the deadline of a key and of a hash field.
+/// Commands that return the expiry time of a key and of a hash field.
 const DEADLINES: [&str; 2] = ["EXPIRETIME @:expiring", "HEXPIRETIME @:hash FIELDS 1 expiring"];
 /// The start of the year 3000, as Unix time.
 const DEADLINE_S: u64 = 32_503_680_000;
-/// Group time never moves backwards, so deadlines appear earlier on a machine whose clock is behind the time
-/// at which the fixtures were written.
+/// Group time never moves backwards, so expiry times appear earlier on a machine whose clock is behind the
+/// time at which the fixtures were written.
 const DEADLINE_TOLERANCE_S: u64 = 100 * 365 * 24 * 3600;
 
 /// Unpacks one archive of the fixtures into a new directory.

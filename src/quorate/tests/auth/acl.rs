@@ -20,8 +20,8 @@ async fn sign_in(addr: SocketAddr, credentials: &str) -> Redis {
     .await
 }
 
-/// Waits until a node has the users that the node at `version_of` has. Polling with logins could lock the
-/// test out.
+/// Waits until node `index` has the same users as node `version_of`. Polling with logins instead could
+/// trigger the limit on failed logins.
 async fn learned(cluster: &Cluster, index: usize, version_of: usize) {
     let version = |index: usize| cluster.servers[index].node.authenticator().version();
     eventually("the node has the change", async || (version(index) >= version(version_of)).then_some(()))
@@ -42,7 +42,7 @@ async fn requirepass_protects_both_protocols_and_gives_no_rights() {
     for command in ["SET a 1", "FLUSHDB", "CONFIG SET maxclients 99", "ACL SETUSER app on >x ~* +@all"] {
         assert_eq!(redis.call(command).await, "+OK", "{command}");
     }
-    // The last one is `default:pw`.
+    // The Basic credentials decode to `default:pw`.
     for (authorization, expected) in
         [(None, 401), (Some("Bearer pw"), 404), (Some("Basic ZGVmYXVsdDpwdw=="), 404)]
     {
@@ -176,7 +176,7 @@ async fn keys_that_a_key_specification_misses_are_checked_too() {
         secured.redis(&secured.token("app", &["~k* +geoadd +georadius +sort +rpush"]).await.1).await;
     redis.call("GEOADD k 1 1 a").await;
     assert!(redis.call("GEORADIUS k 1 1 1 km STORE k2 STORE z").await.starts_with("-NOPERM "));
-    // The steps of a command need no rules of their own.
+    // The commands that `SORT` executes internally need no ACL rules of their own.
     redis.call("RPUSH k3 2 1").await;
     assert_eq!(redis.call("SORT k3 STORE k4").await, ":2");
     secured.stop().await;

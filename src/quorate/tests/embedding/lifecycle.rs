@@ -1,4 +1,4 @@
-//! However an embedded node ends, it releases what it has used, and it leaves the process as it was.
+//! However an embedded node ends, it releases its resources and leaves the process unchanged.
 
 use std::fs;
 use std::net::TcpListener;
@@ -14,9 +14,9 @@ use tokio::runtime::{self, Handle};
 use super::{ANY_PORT, builder, ready, with_listeners};
 use crate::support::{Client, Redis, eventually, own_loopback};
 
-/// The variable that marks the process in which the test for leaks runs alone.
+/// The environment variable that marks the subprocess in which the leak test runs alone.
 const ALONE: &str = "EMBEDDING_TEST_ALONE";
-/// In that process, applying a write to this key panics.
+/// In the leak test's subprocess, applying a write to this key panics.
 const POISON_KEY: &str = "poison";
 
 #[tokio::test]
@@ -115,7 +115,8 @@ fn restarts_leak_nothing_and_leave_the_process_unchanged() {
         return runtime.build().unwrap().block_on(restart_often());
     }
 
-    // The counts are those of a process, so the test needs its own. Its node must ignore the invalid setting.
+    // Descriptors and threads are counted per process, so the test needs a process of its own. Its node
+    // must ignore the invalid setting in the environment.
     let name = "embedding::lifecycle::restarts_leak_nothing_and_leave_the_process_unchanged";
     let output = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--include-ignored", "--nocapture"])

@@ -27,7 +27,7 @@ async fn without_quorum() -> (Cluster, &'static str) {
     (cluster, path)
 }
 
-/// A 503 `no-leader` or a 504 `timeout`, whichever came first.
+/// Asserts that the response is a 503 `no-leader` or a 504 `timeout`, and returns its body.
 #[track_caller]
 fn unavailable(reply: &HttpResponse) -> Value {
     match reply.status {
@@ -153,7 +153,8 @@ async fn leader_that_loses_its_quorum_with_writes_in_flight_refuses_later_writes
     let index = eventually("the group has a leader", find_leader).await;
     let leader = cluster.servers.swap_remove(index);
     drop(cluster);
-    // The first of these writes fill the entries in flight, while the lease is still valid.
+    // The first few writes are accepted while the lease is still valid, until the limit on log entries in
+    // flight is reached.
     let refusal = eventually("a write is refused", async || {
         let response = leader.client.put("/v1/kv/default/k?timeout=100ms", r#"{"value":1}"#).await;
         (response.status == 503 && unavailable(&response)["outcome"] == "not_applied").then_some(response)

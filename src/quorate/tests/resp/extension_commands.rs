@@ -192,7 +192,8 @@ async fn transactions_include_commands_that_do_not_wait() {
     assert_eq!(other.call("CACHE.GET b FILL 1000").await, "[nil, :0]");
     assert_eq!(other.call("LOCK.ACQUIRE job b 60000").await, "nil");
 
-    // `MSETNX` makes the transaction a dry run, which cannot issue a fencing token.
+    // Because of `MSETNX`, the transaction is first executed outside the log (a dry run), where no fencing
+    // token can be issued.
     let queued = ["MULTI", "MSETNX c 1 d 1", "LOCK.RELEASE job a", "LOCK.ACQUIRE job a 60000", "EXEC"];
     let replies = pipeline(&mut one, &queued).await;
     assert!(replies[4].starts_with("[:1, :1, -ERR a script, or a transaction"), "{replies:?}");

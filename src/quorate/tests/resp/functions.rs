@@ -50,7 +50,7 @@ fn read_only_library(body: &str) -> String {
     format!("#!lua name=lib\nredis.register_function{{{named}}}")
 }
 
-/// Such a call starts with the node's previous copy of the library.
+/// A read-only call starts with the node's cached copy of the library, which may be outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_only_call_returns_the_reply_of_the_last_acknowledged_library() {
     let cluster = Cluster::of(3).await;

@@ -1,5 +1,5 @@
-//! Heavy reads, which run on a frozen view and stream their reply, and many clients that are blocked on one
-//! key.
+//! Heavy reads, which are expensive reads that run on a copy-on-write view of the map and stream their
+//! reply. Also many clients that are blocked on one key.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 
 use crate::support::{Cluster, Redis, eventually, request};
 
-/// More than one log entry takes.
+/// A value of this size does not fit into one log entry.
 const VALUE_BYTES: usize = 2_500_000;
 
 #[tokio::test(flavor = "multi_thread")]

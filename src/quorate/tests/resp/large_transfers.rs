@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::support::{Cluster, Redis};
 
-/// This many elements of 1,000 bytes take more chunks than one short round.
+/// A collection with this many elements of 1,000 bytes is transferred in several chunks.
 const ELEMENTS: usize = 2_500;
 
 fn key(name: &str) -> Key {

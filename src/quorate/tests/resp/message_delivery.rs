@@ -47,7 +47,7 @@ async fn messages_for_a_paused_node_are_delivered_late_or_disconnect_its_subscri
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut publisher = cluster.redis(0).await;
-        // The second round publishes more than a node keeps for a peer.
+        // The second case publishes more than a node buffers for a peer.
         for (padding, is_disconnected) in
             [(0, false), (MemoryPlan::default().backlog_bytes as usize / 16, true)]
         {

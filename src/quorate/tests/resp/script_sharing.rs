@@ -61,7 +61,8 @@ async fn slow_and_large_responses_do_not_delay_the_others_in_their_frame() {
     let large = "return {redis.call('INCR', KEYS[1]), ('x'):rep(1e5)}";
 
     for round in 1..=5 {
-        // The slow script ends only when there is a key that is written after the replies to all the others.
+        // The slow script loops until the key `done` exists, which is written only after all other scripts
+        // have replied.
         assert_eq!(control.call("FLUSHDB").await, "+OK");
         let slow = format!("while redis.call('DBSIZE') < 8 do end {INCREMENT}");
         let mut calls = Vec::new();

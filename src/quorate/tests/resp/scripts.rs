@@ -335,8 +335,9 @@ async fn scripts_change_large_collections_that_have_no_replica_on_their_node() {
     cluster.stop().await;
 }
 
-/// Regression test for nemesis round 5235130360069173865: a script read the write intent of a transaction
-/// that had yet to prepare in another group, and each group confirmed the script's reads at a different time.
+/// Regression test for a failure of the fault injection test (nemesis round 5235130360069173865). A script
+/// read the write intent of a transaction that had yet to prepare in another group, and each group
+/// confirmed the script's reads at a different time.
 #[tokio::test(flavor = "multi_thread")]
 async fn script_that_writes_nothing_sees_no_part_of_a_transaction() {
     /// Long enough for a request to get as far as it can. The assertion holds for any timing.
@@ -347,7 +348,8 @@ async fn script_that_writes_nothing_sees_no_part_of_a_transaction() {
     let mut writer = Redis::connect(address).await;
     let mut reader = Redis::connect(address).await;
     writer.call("MSET a old c old").await;
-    // The transaction prepares in ascending order, so it waits with a write intent in the other group.
+    // A latch is a claim on a key that makes other writes to it wait. The transaction prepares its groups
+    // in ascending order, so latching the key of the last group stops it with a write intent in the first.
     let keys = ["a", "c"].map(|name| Key::new(0, name.as_bytes()).unwrap());
     let last = keys.into_iter().max_by_key(|key| node.group_of(key).unwrap()).unwrap();
     let latches = node.latch(&[last], tokio::time::Instant::now() + Duration::from_secs(60)).await.unwrap();

@@ -52,7 +52,7 @@ async fn expect_switch(subscriber: &mut Redis, old: SocketAddr, new: SocketAddr)
     assert_eq!(message, format!("[\"message\", \"+switch-master\", \"{text}\"]"));
 }
 
-/// Follows ioredis when it looks for a replica.
+/// Sends the commands that ioredis sends when it looks for a replica.
 async fn expect_other_nodes_as_replicas(servers: &[Server], master: usize) {
     let mut redis = Redis::connect(servers[master].resp).await;
     assert!(redis.call("INFO").await.contains("role:master"));

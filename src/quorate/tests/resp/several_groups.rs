@@ -67,7 +67,7 @@ async fn overlapping_read_locks_starve_neither_tag_invalidations_nor_imports() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.call("CACHE.SET a 1 TAGS 1 t").await;
     let replica = cluster.servers[0].node.storage().replica(1).unwrap();
-    // Only this test finishes the transactions.
+    // Mark the transactions as active, so that the node's resolver leaves them to this test.
     let _active = [1, 2].map(|id| cluster.servers[0].node.requests().resolver.active.begin(TxnId(id)));
     let reader = |id, name: &str| prepare(id, &[], Command::Get(Get::full(key(name))));
     let slots = replica.map().read().owned().1.clone();
@@ -145,7 +145,7 @@ async fn backup_has_a_transaction_once_all_its_groups_have_prepared() {
         assert_eq!(redis.call(command).await, "+OK");
     }
     let [first, second] = [1, 2].map(|group| node.storage().replica(group).unwrap());
-    // Only this test finishes the transaction.
+    // Mark the transaction as active, so that the node's resolver leaves it to this test.
     let _active = node.requests().resolver.active.begin(TxnId(u128::MAX));
     let share = |name: &str| {
         let copy = Copy { from: key(&format!("{{{name}}}source")), to: key(name), replace: true };
@@ -173,7 +173,7 @@ async fn pop_finds_an_element_that_moves_to_a_key_that_it_has_read() {
         let mut popper = Redis::connect(cluster.servers[0].resp).await;
         for (push, pop) in [("RPUSH # x", "LMPOP 2 a b LEFT"), ("ZADD # 1 x", "ZMPOP 2 a b MIN")] {
             assert_eq!(redis.call(&push.replace('#', "b")).await, ":1");
-            // The latch stops the pop between its read and its write.
+            // The latch makes other writes to `b` wait, which stops the pop between its read and its write.
             let latches = node.latch(&[key("b")], Instant::now() + LONG).await.unwrap();
             let lookups = node.hits_and_misses();
             popper.send(&request(pop)).await;

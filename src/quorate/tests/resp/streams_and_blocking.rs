@@ -42,7 +42,8 @@ async fn xreadgroup_is_one_log_entry_even_if_it_blocks() {
         assert!(!redis.call("XREADGROUP GROUP g c BLOCK 1 STREAMS {s}a {s}b > >").await.contains("{s}"));
         assert!(redis.call("XREAD COUNT 1 STREAMS {s}a {s}b 0 0").await.contains("{s}b"));
     }
-    // Each of these resets the consumer's idle time, and then waits without writing.
+    // Each `XREADGROUP` above resets the consumer's idle time with one log entry, and then waits without
+    // writing.
     assert!(log_entries(server).await - drained < CALLS + SLACK);
 }
 

@@ -23,7 +23,7 @@ const KEY_WRITES: &[&[&str]] = &[
     ],
 ];
 
-/// The same for the field `f` of a hash.
+/// Like `KEY_WRITES`, but the commands make the field `f` of a hash expire.
 const FIELD_WRITES: &[&[&str]] = &[
     &["HSET|#|f|v", "HPEXPIREAT|#|@|FIELDS|1|f"],
     &["HSET|#|f|v", "HEXPIREAT|#|$|FIELDS|1|f"],

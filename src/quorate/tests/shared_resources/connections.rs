@@ -15,8 +15,8 @@ async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     join_all((0..count).map(|_| TcpStream::connect(address))).await.into_iter().map(Result::unwrap).collect()
 }
 
-/// Takes the 447 connections that the first node has left, and checks that it refuses another. They
-/// authenticate, because a slow node would otherwise displace them.
+/// Opens the 447 connections that the first node can still accept, and checks that it refuses another. The
+/// connections authenticate, because a slow node would otherwise close them in favour of newer ones.
 async fn check_connection_limit(cluster: &ThreeNodes) {
     let mut tokens = Vec::new();
     // No user may take all free connections.

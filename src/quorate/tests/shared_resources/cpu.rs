@@ -71,7 +71,7 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
         redis.send(&request("GET large")).await;
         assert_eq!(redis.skip_reply().await, (3_000_013, Vec::new()));
 
-        // The end of input is no reason to stop.
+        // A client that only closes its sending side must still get its reply.
         let mut half_closed = TcpStream::connect(cluster.nodes[0].resp).await.unwrap();
         let commands = [request(&format!("AUTH {}", AuthCluster::root())), request(&intersect(2))];
         half_closed.write_all(&commands.concat()).await.unwrap();
@@ -159,7 +159,8 @@ async fn script_that_cannot_write_sees_a_snapshot_and_lets_writers_continue() {
             let reply = reading.await.unwrap();
             let seen: u64 = reply[2..].split(',').next().unwrap().parse().expect(&reply);
             assert_eq!(reply, format!("[:{seen}, :{seen}, :{seen}]"));
-            // With latches, at most the write that was waiting for them could follow the snapshot.
+            // If the script had blocked other writes to its keys (with latches), at most the one waiting
+            // write could have followed the state that it saw.
             assert!(written > seen + 2, "{command} saw {seen} of {written} writes");
         }
         cluster.check_agreement_and_restart(&["LLEN a", "GET b"]).await;

@@ -1,4 +1,4 @@
-//! Values that short requests expand to.
+//! Memory usage when short requests expand to large values.
 
 use futures_util::future::join_all;
 use quorate_test_resp::push_command;

@@ -1,4 +1,4 @@
-//! Pools that all tokens share.
+//! One user cannot exhaust the resources that all users share.
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;

@@ -81,7 +81,8 @@ impl Server {
             let node = starting.start(config.clone(), http).await?;
             let redis = Resp::new(config, node.clone());
             redis.register(&node);
-            // A socket belongs to the runtime it was made in.
+            // A tokio socket belongs to the runtime in which it is registered, so register it in the node's
+            // runtime.
             let listener = TcpListener::from_std(http_listener)?;
             let listener = ClientListener::new(listener, certificates.clients());
             let mut served = JoinSet::new();

@@ -9,7 +9,8 @@ use super::{Client, Cluster, Redis, Server};
 
 struct SharedCluster {
     cluster: Cluster,
-    /// A static is never dropped. A shell removes the data directory when this process closes the pipe.
+    /// A static is never dropped, so a child shell removes the data directory when this process exits and
+    /// thereby closes this pipe.
     _cleanup: ChildStdin,
 }
 

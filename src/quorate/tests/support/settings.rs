@@ -6,7 +6,7 @@ use quorate_config::Config;
 
 /// The numbers of groups with which each test of three processes runs.
 pub(crate) const GROUP_COUNTS: [u32; 2] = [1, 3];
-/// A starting node fills two segments with zeros.
+/// A small log segment, because a starting node fills two segments with zeros.
 pub(super) const LOG_SEGMENT_BYTES: u64 = 4 << 20;
 /// Only a failing test reaches this timeout, even with unoptimised nodes on a busy machine.
 pub(super) const REQUEST_TIMEOUT_MS: u64 = 60_000;
@@ -28,7 +28,7 @@ pub(crate) fn configure_process(command: &mut Command) -> &mut Command {
         .env("QUORATE_LOG_SEGMENT", LOG_SEGMENT_BYTES.to_string())
         .env("QUORATE_REQUEST_TIMEOUT", format!("{REQUEST_TIMEOUT_MS}ms"))
         .env("QUORATE_SHUTDOWN_DELAY", "0")
-        // If sled finds the `sync` command, it waits for every disk of the machine. These nodes lose no
-        // power.
+        // If sled finds the `sync` command in `PATH`, it runs it, which waits for every disk of the
+        // machine. Tests do not need that, because their nodes never lose power.
         .env("PATH", "/nonexistent")
 }

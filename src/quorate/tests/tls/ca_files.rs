@@ -93,7 +93,7 @@ async fn unverifiable_certificate_at_a_start_is_only_reported() {
     let report = doctor(server, &other);
     assert!(report.contains("refuse this certificate"), "{report}");
 
-    // A renewal is no worse than the files in use.
+    // The renewed files are accepted, because they are no worse than the files in use.
     other.issue("node", CertificatePurpose::Node, today());
     copy(&other, &certs, &["node.pem", "node.key"]);
     server.security.reload();

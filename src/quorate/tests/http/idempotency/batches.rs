@@ -71,7 +71,8 @@ async fn write_waits_until_the_earlier_write_to_its_key_has_a_record() {
         ]),
     );
 
-    // The quota admits a delete. Had it run, the repetition would set the key after it.
+    // The quota would admit the delete of `k`. But if the delete ran now, a retry of the batch would apply
+    // the refused set after it, in the wrong order.
     let first = request.unstored(client).await.json(200);
     assert_eq!(each(&first, "status"), json!([507, 504, 200]));
     assert_eq!(each(&first, "outcome"), json!(["not_applied", "not_applied", null]));

@@ -15,7 +15,7 @@ async fn concurrent_copies_at_all_nodes_get_one_result() {
     assert_eq!(copies[0].json(200)["value"], 1);
     assert!(copies.iter().all(|copy| content(copy) == content(&copies[0])), "{copies:?}");
 
-    // The draft of the header quotes its value, but most clients do not.
+    // The IETF draft of the `Idempotency-Key` header quotes the value, but most clients do not.
     Keyed::increment("\"a\"", "hits").assert_replays(client, &copies[0]).await;
     assert_eq!(entry(client, "hits").await["value"], 1);
     cluster.stop().await;

@@ -140,7 +140,8 @@ async fn renewal_that_names_its_fencing_token_never_acquires() {
     client.put(LOCK, &body).await.not_applied(412, "stale-fence");
     client.get(LOCK).await.problem(404, "miss");
 
-    // The same owner has the lock again, but the renewal is meant for its earlier tenure.
+    // The same owner has the lock again, but the renewal carries the fencing token of its earlier
+    // acquisition.
     acquire(client, "ann").await;
     client.put(LOCK, &body).await.not_applied(412, "stale-fence");
 }

@@ -36,7 +36,8 @@ async fn copies_at_all_nodes_get_the_versions_that_the_keys_really_have() {
         client.put(&format!("/v1/kv/default/{key}"), r#"{"value":0,"ttl_ms":600000}"#).await.json(201);
     }
 
-    // The first key determines the group of the record, so each group has it once.
+    // The first key determines which group stores the idempotency record. Rotating the keys gives the
+    // record to each group once.
     let mut keys = KEYS;
     for round in 1..=3 {
         let request = txn(&format!("round-{round}"), &json!({ "then": increments(&keys) }));
