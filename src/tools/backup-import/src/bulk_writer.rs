@@ -1,5 +1,6 @@
-//! Bulk-writes keys to a cluster: batched, with several requests in flight, and optionally rate-limited.
-//! A large value is sent in chunks, one in each request.
+//! Bulk-writes keys to a cluster, for imports and restores. `KeySender` buffers the keys, sorts them by
+//! slot and sends them in batches, with several requests in flight and an optional rate limit. A large
+//! value is sent in chunks, one in each request.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -112,7 +113,8 @@ pub(crate) struct KeySender {
     rate: Option<u64>,
     started: Instant,
     sent: u64,
-    /// By namespace: the keys that are written only if they are absent, and those that replace existing ones.
+    /// The buffered keys of each namespace: first those that are written only if they are absent, then
+    /// those that replace existing keys.
     waiting: BTreeMap<String, [BufferedKeys; 2]>,
     waiting_bytes: usize,
     /// Each request returns its result, and whether one of its attempts had an unknown outcome.
@@ -296,7 +298,8 @@ async fn send_batch(
     (done.map(|done| acknowledge(done, keys, &acknowledged)), is_uncertain)
 }
 
-/// Counts `keys` keys as progress. Those that the response does not count had expired.
+/// Adds `keys` keys to the progress counter. The response counts written and existing keys, so the
+/// remaining keys must have expired.
 fn acknowledge(done: SentCounts, keys: u64, acknowledged: &Counter) -> SentCounts {
     acknowledged.add(keys);
     SentCounts { expired: keys.saturating_sub(done.written + done.existing), ..done }
@@ -322,8 +325,8 @@ async fn send_large(
     }
 }
 
-/// Sends the chunks of one transfer. Each has its own timeout and retries, so the transfer survives the loss
-/// of a node.
+/// Sends the chunks of one large value. Each chunk has its own timeout and retries, so the transfer
+/// survives the loss of a node.
 async fn send_chunks(
     client: &Client,
     path: &str,

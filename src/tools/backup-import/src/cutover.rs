@@ -1,8 +1,9 @@
-//! `--cut-over`: makes the Redis refuse writes, imports the last changes, and compares source and target.
+//! `quorate import --cut-over`, the last step of a migration from a running Redis. It makes the Redis
+//! refuse writes, imports the last changes, and compares the Redis with the cluster. If anything fails, the
+//! Redis is made to accept writes again.
 //!
-//! If anything fails, the Redis accepts writes again. The comparison covers the key counts and a sample of
-//! values. If the counts differ, which expired keys and the cluster's own keys can cause, it covers the names
-//! of all keys.
+//! The comparison covers the key counts and a sample of values. If the counts differ, which expired keys
+//! and the cluster's own keys can cause, it also covers the names of all keys.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +38,8 @@ use crate::limits::{
 const REPLICAS_NEVER: &str = "1000000";
 const MIN_REPLICAS: &str = "min-slaves-to-write";
 const MAX_LAG: &str = "min-slaves-max-lag";
-/// A backlog of this many changed keys imports in under a second, so cut-over can stop writes.
+/// This many changed keys can be imported in under a second. Once the backlog is this small, the cut-over
+/// stops writes at the source.
 const FEW_KEYS: usize = 4 * IMPORT_FETCH_KEYS;
 
 /// The result of a successful cut-over.
@@ -165,7 +167,7 @@ impl RunningImport<'_, '_> {
         }
 
         // Clients write to this cluster from now on. Running the import again must not overwrite those
-        // writes.
+        // writes, so remove the keys from the ledger, which lists the keys that the import may overwrite.
         let namespaces = self.imported_namespaces();
         self.ledger.release(&namespaces).await
     }
@@ -217,7 +219,8 @@ impl RunningImport<'_, '_> {
         Ok(differences)
     }
 
-    /// Checks every key that is on one side only, or that the import has not written.
+    /// Compares every key that exists only in the Redis or only in the cluster, and every key that the
+    /// import has not written.
     async fn compare_names(
         &mut self,
         comparison: &mut NamespaceComparison<'_>,

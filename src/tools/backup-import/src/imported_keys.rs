@@ -1,12 +1,13 @@
-//! The record of the keys that an import from a running Redis has written, and of its replication offset.
+//! The *ledger* of an import from a running Redis: the record of the keys that the import has written, and
+//! of its replication offset.
 //!
 //! The import overwrites and deletes only the keys in its ledger, so the cluster's own keys are safe from a
 //! `FLUSHDB`, a full resync or a key of the same name at the source. A key is recorded before it is written
 //! and removed after it is deleted, so an import that is killed never forgets one of its keys.
 //!
-//! The ledger is stored in the namespace `imports`: a head, and an append-only log of chunks. Compaction
-//! writes a new generation of the log, and then switches the head to it. See
-//! `docs/design/backups-and-imports.md`.
+//! The ledger is stored in the cluster, in the namespace `imports`. It consists of a header (`LedgerHead`)
+//! and an append-only log of chunks, each of which adds or removes key ids. Compaction writes a new
+//! generation of the log, and then switches the header to it. See `docs/design/backups-and-imports.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
 //! `quorate import`: copies keys from a Redis RDB dump, a running Redis, another cluster, or JSON lines.
 //!
 //! Files and backups are read twice: once to validate and once to write. From a running Redis, the import
-//! takes a full copy and then follows the replication stream; a ledger records the keys that it may overwrite
-//! and delete. `--cut-over` finishes such an import.
+//! takes a full copy and then follows the replication stream. A *ledger* records the keys that such an
+//! import has written, which are the only ones that it may overwrite and delete. `--cut-over` finishes such
+//! an import: it stops writes at the Redis and compares both sides.
 //!
 //! [`backup`] has the `quorate backup` commands, which restore keys with the same writer. [`first_start`]
 //! imports the files that a Redis has left in the data directory of a new node. `quorate mirror` uses
@@ -177,7 +178,8 @@ impl Importer<'_> {
     /// Copies a point-in-time backup of another cluster.
     async fn import_cluster(&mut self, session: &ApiSession) -> Result<(), Failure> {
         let args = self.args;
-        // URL credentials are rejected anyway. Mask them first, so a comma cannot split a password.
+        // A URL with credentials is rejected. Mask them before splitting the list, or a comma in a password
+        // would put a part of the password into the error message.
         let endpoints: Result<Vec<_>, _> = redact_url(&args.source).split(',').map(parse_endpoint).collect();
         let endpoints = endpoints.map_err(|error| {
             Failure::usage("Invalid HTTP address of the cluster to import from", error.to_string())

@@ -26,8 +26,8 @@ pub(crate) struct ImportedLibraries {
 }
 
 impl Importer<'_> {
-    /// Makes the cluster have the libraries whose code is in `source`. `owned` names those that earlier runs
-    /// wrote.
+    /// Brings the cluster's libraries in line with `source`, which contains the code of each library.
+    /// `owned` names the libraries that earlier runs of the import wrote.
     pub(crate) async fn import_libraries(
         &mut self,
         source: &[Bytes],
@@ -119,8 +119,8 @@ impl Importer<'_> {
     }
 }
 
-/// Returns the name of a library, or the start of its shebang if that is invalid. Loading it then gives the
-/// reason.
+/// Returns the name of a library, or the start of its shebang if that is invalid. The reason why it is
+/// invalid is reported later, when the library is loaded.
 fn name_of(code: &[u8]) -> String {
     library_name(code).unwrap_or_else(|_| {
         let shebang = code.split(|byte| *byte == b'\n').next().unwrap_or_default();

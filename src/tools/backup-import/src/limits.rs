@@ -24,7 +24,7 @@ pub(crate) const IMPORT_SAMPLE_KEYS: usize = 1000;
 /// The largest difference between two TTLs that a cut-over accepts.
 pub(crate) const IMPORT_TTL_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// How often a cut-over compares a differing key again before it fails.
+/// How many more times a cut-over compares a differing key before it fails.
 pub(crate) const IMPORT_RECHECKS_MAX: usize = 2;
 
 /// The delay before a cut-over compares a differing key again.
@@ -44,24 +44,26 @@ pub(crate) const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
 /// The number of keys that an exact restore reads in one request, to find out whether they are locks.
 pub(crate) const RESTORE_LOCK_BATCH_KEYS: usize = 100;
 
-/// The largest chunk of an import's ledger, in bytes.
+/// The largest chunk of an import's ledger, which is the stored record of the keys that it has written, in
+/// bytes.
 pub(crate) const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
 
 /// Loading one chunk of a ledger takes about as long as loading this many key ids.
 pub(crate) const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 
-/// A ledger is compacted when its log costs twice as much as its live keys would, plus this many key ids.
+/// An import's ledger (its record of imported keys) is compacted when loading its log costs more than twice
+/// as much as loading a compacted log would, plus the cost of this many key ids.
 pub(crate) const IMPORT_LEDGER_SLACK: usize = 256 << 10;
 
 /// How long the node that imports the files of a Redis may take to start, to store one batch of keys, and to
 /// stop.
 pub(crate) const FIRST_START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often that import checks whether its node has become ready.
+/// How often the import of Redis files at the first start checks whether its node has become ready.
 pub(crate) const FIRST_START_READY_POLL: Duration = Duration::from_millis(10);
 
-/// The number of commands that this import executes in one batch.
+/// The number of commands that the import at the first start executes in one batch.
 pub(crate) const FIRST_START_BATCH_COMMANDS: usize = 1000;
 
-/// The bytes that it reads from an append-only file at once.
+/// The number of bytes that the import at the first start reads from an append-only file at once.
 pub(crate) const FIRST_START_READ_BYTES: u64 = 1 << 20;

@@ -1,8 +1,11 @@
 //! Imports from a running Redis: copies its keys, then follows its replication stream.
 //!
-//! For each key that changes, the current value is fetched. Fetching a key twice is harmless, so an import
-//! that was killed resumes with the same command. Only keys in the import's ledger are overwritten or
-//! deleted.
+//! The replicated commands are not replayed. They only show which keys changed, and the current value of
+//! each such key is fetched from the Redis. Fetching a key twice is harmless, so an import that was killed
+//! resumes with the same command.
+//!
+//! The import's *ledger* records the keys that it has written. Only those keys are overwritten or deleted,
+//! unless `--replace` is given, so the cluster's own keys are safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -152,7 +155,8 @@ impl RunningImport<'_, '_> {
         self.ledger.open_for_writing(value_bytes_max).await
     }
 
-    /// After a run that left keys out, the next run copies everything, to retry those keys.
+    /// Stores the offset from which the next import resumes. If this import left out keys or libraries, no
+    /// offset is stored, so that the next import copies everything and retries them.
     pub(crate) async fn save_offset(&mut self, offset: Option<ReplicationPosition>) -> Result<(), Failure> {
         let is_complete = self.conflicts.is_empty()
             && self.library_conflicts.is_empty()
@@ -218,8 +222,9 @@ impl RunningImport<'_, '_> {
         self.ledger.save_libraries(imported.owned).await
     }
 
-    /// Compares a namespace with the key ids in a dump. Removes keys that were not imported from `ids`, and
-    /// deletes the imported keys that are not in the dump. Returns the number deleted.
+    /// Compares a namespace of the cluster with `ids`, the key ids in a dump. Without `--replace`, removes
+    /// the ids of the cluster's own keys from `ids`, so that those keys are not overwritten. Deletes the
+    /// previously imported keys that are not in the dump, and returns their number.
     async fn reconcile(&mut self, namespace: &str, ids: &mut BTreeSet<KeyId>) -> Result<u64, Failure> {
         let args = self.importer.args;
         let progress = self.importer.start_comparison(namespace).await;

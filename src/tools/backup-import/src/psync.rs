@@ -1,5 +1,6 @@
-//! A client for Redis replication (`PSYNC`): receives an RDB dump, and then every write command. Only the
-//! keys of those commands are recorded.
+//! A client for Redis replication (`PSYNC`), with which an import follows a running Redis. It receives an
+//! RDB dump, and then every write command. Only the keys of those commands are recorded, because the import
+//! fetches their current values separately.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -62,7 +63,8 @@ pub(crate) struct PendingChanges {
 enum StreamEnd {
     /// The connection failed. The import can resume.
     Disconnected(String),
-    /// The keys of a command cannot be determined. Only a full copy gets its effects.
+    /// The keys of a replicated command cannot be determined, so only a new full copy can import its
+    /// effects.
     UnknownKeys(String),
 }
 
@@ -289,7 +291,8 @@ impl FeedReader {
         }
     }
 
-    /// Publishes the offset. The keys of all commands before it must have been recorded.
+    /// Makes the current offset visible to the import. The keys of all commands before that offset must
+    /// have been recorded.
     fn publish_offset(&self) {
         let mut changed = self.shared.changed.lock();
         if changed.offset != self.offset {

@@ -24,7 +24,7 @@ const READ_BYTES: usize = 64 << 10;
 pub struct RedisAddress {
     host: String,
     port: u16,
-    /// The database that the URL names, if any. A connection does not select it.
+    /// The database that the URL names, if any. `connect` does not select it, so the caller must.
     pub database: Option<u32>,
     user: Option<String>,
     password: Option<String>,
@@ -199,7 +199,7 @@ impl RedisConnection {
         }
     }
 
-    /// Returns the next line, without its end.
+    /// Returns the next line, without its line ending.
     pub(crate) async fn line(&mut self) -> io::Result<String> {
         loop {
             if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
@@ -247,8 +247,8 @@ impl RedisConnection {
     }
 }
 
-/// A connection for idempotent commands. It reconnects if the Redis has closed it, as it does with idle
-/// clients.
+/// A connection for idempotent commands. It reconnects and repeats the commands if the Redis has closed the
+/// connection, as Redis does with idle clients.
 pub(crate) struct RedisSession {
     address: RedisAddress,
     connection: Option<RedisConnection>,

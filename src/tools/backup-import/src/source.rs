@@ -1,5 +1,6 @@
-//! Sources of keys that can be read twice. The first pass validates every key, so that an invalid source
-//! changes nothing.
+//! The import sources that can be read twice: RDB dumps, JSON lines and backups. The first pass (`survey`)
+//! validates every key, so that an invalid source changes nothing. The second pass (`each_valid`) yields
+//! the keys to write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -236,7 +237,8 @@ async fn each_of_dump(
     bytes_read: &Counter,
     mut take: impl AsyncFnMut(SourceItem<'_>) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    // The first database in which each key name occurs. Names collide only in a shared namespace.
+    // The first database in which each key name occurs. Names can collide only if `--namespace` merges
+    // several databases.
     let mut databases: BTreeMap<KeyId, u32> = BTreeMap::new();
     let now_ms = wall_ms();
 

@@ -59,7 +59,8 @@ impl ImportTarget {
         struct Response {
             value_bytes_max: usize,
         }
-        // The token may be limited to the target namespace, but that may not exist yet.
+        // Try the target namespace first, because the token may be limited to it. Fall back to the default
+        // namespace, because the target may not exist yet.
         for namespace in [namespace, NAMESPACE_DEFAULT] {
             let path = format!("/v1/import/{}", encode(namespace.as_bytes()));
             let no_keys = vec![0];

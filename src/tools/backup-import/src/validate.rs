@@ -15,7 +15,8 @@ use super::target_reader::ImportTarget;
 use crate::limits::IMPORT_REPORTED_KEYS_MAX;
 
 const SHOWN_KEY_BYTES: usize = 100;
-/// Ends the problem of a key above the length limit. No setting admits such a key, so it is always skipped.
+/// The ending of the message for a key above the length limit, by which `report` recognizes such a key. No
+/// setting admits such a key, so it is always skipped.
 const OVERLONG_KEY: &str = "it needs a shorter name";
 
 /// Checks keys against the limits of the target cluster.
@@ -34,8 +35,8 @@ impl KeyChecker {
         Self { target, value_bytes_max: None, skips_invalid, problems: BTreeSet::new(), first_problem: None }
     }
 
-    /// Returns why a key cannot be imported. `is_from_rdb` says that the RDB decoder has already validated
-    /// its value.
+    /// Returns why a key cannot be imported, or `None` if it can. `is_from_rdb` says that the RDB decoder
+    /// has already validated its value.
     pub(crate) async fn problem(
         &mut self,
         namespace: &str,

@@ -1,5 +1,6 @@
-//! Checks that the keys of an exact restore fit into their namespaces and into the cluster. Otherwise
-//! eviction would remove some of them, and the restore would still succeed.
+//! Checks, before `quorate backup restore --exact` writes anything, that the backup's keys fit into their
+//! namespaces and into the cluster. Otherwise eviction would remove some of them, and the restore would
+//! still succeed.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ struct Amount {
     bytes: u64,
 }
 
-/// The keys and the memory that a backup needs. Quotas are divided among groups by their slots, so it is
-/// counted by slot.
+/// The number of keys and the memory that a backup needs. Both are counted per slot, because a quota is
+/// divided among the groups in proportion to their slots.
 #[derive(Debug)]
 pub(super) struct Demand {
     /// Keys with an earlier expiry time are not restored.
@@ -78,7 +79,8 @@ impl Demand {
         for (id, name) in names {
             let view = existing.get(name);
             view.and_then(|view| kept.remove(&view.db));
-            // A namespace that is not in use gets the settings of the backup.
+            // A namespace that is still empty and unconfigured gets the settings of the backup. Any other
+            // keeps its own.
             let own = view.filter(|view| !is_untouched(view)).map(|view| &view.settings);
             let Some(settings) = own.or(head.namespaces.get(id).map(|saved| &saved.settings)) else {
                 continue;
@@ -143,7 +145,7 @@ impl Demand {
     }
 }
 
-/// Returns the quota of which a group with this many slots gets `amount`.
+/// Returns the cluster-wide quota that is needed so that a group with `slots` slots gets `amount` of it.
 fn for_all_slots(amount: u64, slots: u32) -> u64 {
     (amount * u64::from(SLOTS)).div_ceil(slots.into())
 }

@@ -29,7 +29,8 @@ use crate::functions::function_command;
 use crate::limits::RESTORE_LOCK_BATCH_KEYS;
 use crate::target_reader::ImportTarget;
 
-/// A hash of a key's name. It is wide enough that no collision can keep a key from being deleted.
+/// A hash of a key's name. It is wide enough that a collision, which would keep a key from being deleted,
+/// does not occur in practice.
 type KeyHash = [u8; 16];
 
 fn key_hash(name: &[u8]) -> KeyHash {
@@ -93,7 +94,7 @@ pub(crate) struct ExactRestore<'a> {
     pub(crate) head: &'a BackupHead,
     /// The selected namespaces of the backup.
     pub(crate) names: &'a BTreeMap<NamespaceId, String>,
-    /// Whether the user named the namespace.
+    /// Whether the user selected the namespace with `--namespace`.
     pub(crate) is_explicit: bool,
     pub(crate) index: KeyIndex,
     pub(crate) format: Format,
@@ -123,8 +124,8 @@ impl ExactRestore<'_> {
         Ok(plans)
     }
 
-    /// Deletes the keys and libraries that the backup does not contain. `sender` must be one that replaces
-    /// keys.
+    /// Deletes the keys and libraries that the backup does not contain. `sender` must have been created
+    /// with `replaces` set.
     pub(crate) async fn delete_extra(&self, sender: &mut KeySender) -> Result<(), Failure> {
         for (view, sources) in self.namespaces().await? {
             self.delete_keys(&view, &sources, Some(&mut *sender)).await?;
@@ -199,13 +200,14 @@ impl ExactRestore<'_> {
         Ok(count)
     }
 
-    /// Removes the distributed locks from `names`. A key that has vanished is removed too, because it may be
-    /// a lock that is changing its owner.
+    /// Returns `names` without the distributed locks. A possible lock that no longer exists is left out
+    /// too, because it may be changing its owner.
     async fn without_locks(&self, namespace: &str, names: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
         let (candidates, mut others): (Vec<Bytes>, Vec<Bytes>) =
             names.into_iter().partition(|name| name.starts_with(LOCK_PREFIX));
         for batch in candidates.chunks(RESTORE_LOCK_BATCH_KEYS) {
-            // Only JSON values are fetched, because a collection may be too large for a response.
+            // A lock is a JSON value. Only JSON values are fetched, because a collection may be too large
+            // for a response.
             let mut documents = Vec::new();
             for (name, entry) in batch.iter().zip(self.target.entries(namespace, batch, false).await?) {
                 match entry {

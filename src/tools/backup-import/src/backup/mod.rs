@@ -632,7 +632,8 @@ pub(crate) async fn create_namespaces(
             continue;
         }
 
-        // Naming a database that is in use would mix its keys with the backup's.
+        // Request the backup's database number only if that database is unused. Otherwise its keys would be
+        // mixed with the backup's.
         if existing.iter().all(|other| other.db != db || is_untouched(other)) {
             let mut numbered = settings.clone();
             numbered["db"] = db.into();
@@ -657,12 +658,14 @@ pub(crate) async fn create_namespaces(
     Ok(())
 }
 
-/// Makes sure that no ETag of the backup's cluster matches a value in this one.
+/// Raises the versions that this cluster assigns to writes, so that no ETag from the backup's cluster
+/// matches a value in this cluster.
 pub(crate) async fn raise_versions(
     session: &ApiSession,
     names: &BTreeMap<NamespaceId, String>,
 ) -> Result<(), Failure> {
-    // All namespaces share the versions, so one that the user may write is enough.
+    // All namespaces share the version counters, so one request for a namespace that the user may write is
+    // enough.
     let namespace = names.values().next().map_or(NAMESPACE_DEFAULT, String::as_str);
     let path = format!("/v1/import/{}/versions", encode(namespace.as_bytes()));
     let request = ApiRequest::new(Method::POST, path).idempotent();

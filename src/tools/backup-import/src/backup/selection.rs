@@ -57,8 +57,9 @@ impl BackupSelection {
         all.iter().rposition(|backup| self.at_ms.is_none_or(|at_ms| backup.head.taken_ms <= at_ms))
     }
 
-    /// Fails if `--at` selects the backup at `index`, but a wrong clock may have dated it or the next one of
-    /// its cluster. Either could then be on the other side of that time.
+    /// Fails if `--at` selects the backup at `index`, but a wrong clock may have dated that backup or the
+    /// next backup of its cluster. Either backup could then really be on the other side of the time in
+    /// `--at`.
     fn reject_doubtful_time(&self, all: &[StoredBackup], index: usize) -> Result<(), Failure> {
         if self.at_ms.is_none() {
             return Ok(());

@@ -9,8 +9,8 @@ use quorate_commands::protocol::parse::{Frame, Limits, Parser};
 
 use crate::limits::FIRST_START_READ_BYTES;
 
-/// Yields the commands in order, without `MULTI` and `EXEC`. As in Redis, a transaction without its `EXEC` is
-/// left out.
+/// Yields the commands in order, without `MULTI` and `EXEC`. As in Redis, a transaction without its `EXEC`
+/// is left out.
 pub(super) struct CommandLog<R> {
     file: R,
     parser: Parser,
@@ -50,7 +50,8 @@ impl<R: Read> CommandLog<R> {
 
     fn next_frame(&mut self) -> anyhow::Result<Option<Frame>> {
         loop {
-            // The parser would take anything else for an inline command.
+            // A command begins with `*` and an annotation with `#`. The parser would treat anything else as
+            // an inline command.
             let first = self.input.first().filter(|_| !self.parser.is_within_command());
             if first.is_some_and(|byte| !matches!(byte, b'*' | b'#')) {
                 bail!("it contains something that is not a command; check it with redis-check-aof");
@@ -70,8 +71,9 @@ impl<R: Read> CommandLog<R> {
     }
 }
 
-/// Removes `LIMIT` from `XADD` and `XTRIM`. Redis logs an approximate trim as the exact one that it came to,
-/// but leaves this option in the command, where no client may send it.
+/// Removes `LIMIT` from `XADD` and `XTRIM`. Redis logs an approximate trim as the equivalent exact trim,
+/// but leaves `LIMIT` in the command. A client may not combine `LIMIT` with an exact trim, so the replay
+/// would fail.
 pub(super) fn remove_trim_limit(frame: &mut Frame) {
     if !(frame[0].eq_ignore_ascii_case(b"xadd") || frame[0].eq_ignore_ascii_case(b"xtrim")) {
         return;

@@ -1,5 +1,5 @@
-//! Loads dumps and append-only files into a node of this process. It calls the node directly, so it needs no
-//! credentials.
+//! Loads Redis dumps and append-only files into the temporary node that imports them at the first start.
+//! The node runs in this process and is called directly, so no credentials are needed.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -42,7 +42,7 @@ use crate::validate::{describe, describe_unsupported};
 /// Writes keys and commands to a node, in batches.
 pub(super) struct Loader<'a> {
     node: &'a ClusterNode,
-    /// Executes commands. It has no listener.
+    /// The Redis front end that executes the replayed commands. It has no listener.
     resp: Resp,
     /// Whether commands may follow a dump. Expiry times are then [shifted](super::deadline_shift).
     has_commands: bool,
@@ -53,12 +53,13 @@ pub(super) struct Loader<'a> {
     /// The queued commands of each database. The databases are independent, so their commands run
     /// concurrently.
     commands: BTreeMap<Bytes, Vec<Frame>>,
-    /// Whether a queued command may depend on another database. All of them are then for the selected one.
+    /// Whether a queued command may use another database than its own. If so, the queue holds commands of
+    /// the selected database only, so that nothing runs concurrently with that command.
     spans_databases: bool,
     queued_commands: usize,
-    /// The size of `keys` and `commands`.
+    /// The size of `keys` and `commands`, in bytes.
     queued_bytes: usize,
-    /// The size at which they are written.
+    /// The value of `queued_bytes` at which the queued keys and commands are written.
     batch_bytes: usize,
 }
 
@@ -97,7 +98,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Loads a dump, commands, or a dump that commands follow.
+    /// Loads one file, which contains a dump, commands, or a dump followed by commands.
     async fn load_file(&mut self, path: &Path, is_last: bool) -> Result<(), Failure> {
         let mut file = File::open(path)?;
         let mut first = Vec::new();

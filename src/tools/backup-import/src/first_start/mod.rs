@@ -41,8 +41,8 @@ const COMPLETE: &str = "import.complete";
 /// Imports the first of `--import-files` that exists, if the node is new. Call this before the node starts.
 ///
 /// # Errors
-/// If not all data of that file can be imported, or if an older node finds one that it has not written. The
-/// node must then not start.
+/// If not all data of that file can be imported, or if a node that already has its own data finds a Redis
+/// data file that it has not written. The node must then not start.
 pub async fn import_redis_files(config: &Config) -> Result<(), Failure> {
     let config = config.clone();
     blocking::run(move || import_once(&config)).await.map_err(io::Error::other)?
@@ -68,8 +68,8 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         // A node that has not formed a cluster yet has no data. The user may have started it with --seeds at
         // first.
         if stored.is_some_and(|node| node.in_cluster) {
-            // If a copy was unpacked over the data directory, the latest dump also looks foreign.
-            // That case needs another remedy, so it is checked first.
+            // If a copy of a data directory was unpacked over this one, the latest dump also looks like a
+            // file that the node has not written. That case needs another remedy, so it is checked first.
             Generation::check(data_dir).map_err(|error| Failure::error(error.to_string(), ""))?;
             return old_files::refuse_foreign(config);
         }
@@ -101,7 +101,8 @@ fn lock(data_dir: &Path) -> io::Result<File> {
         Err(fs::TryLockError::WouldBlock) => {
             Err(io::Error::other("another node is starting in this directory"))
         }
-        // Some network file systems cannot lock a directory. The log of the private node has its own lock.
+        // Some network file systems cannot lock a directory. Continue without the lock, because the log of
+        // the private node has its own lock.
         Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(directory),
     }
 }
@@ -194,7 +195,8 @@ async fn load_into_private_node(config: &Config, files: &RedisFiles) -> Result<(
     Ok(())
 }
 
-/// Returns the highest memory limit that leaves the buffers for the largest value that the node accepts.
+/// Returns the memory limit during the import: the highest that still leaves space for the buffers of the
+/// largest value that the node accepts, and at least the configured limit.
 fn import_memory_max(config: &Config) -> u64 {
     let plan = config.memory_plan();
     plan.data_bytes_max.saturating_sub(VALUE_COPIES * config.value_max as u64).max(config.memory_max)

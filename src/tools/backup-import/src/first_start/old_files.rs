@@ -1,5 +1,6 @@
-//! Keeps the data files of a Redis from being mistaken for the node's data, by a backup job or by an
-//! operator.
+//! Handles the Redis data files that remain in a node's data directory, so that a backup job or an operator
+//! does not mistake them for the node's data. A new node renames them. A node that already has data refuses
+//! to start beside a file that it does not know.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,8 +21,8 @@ fn existing_files(config: &Config) -> BTreeSet<PathBuf> {
     names.map(|name| config.data_dir.join(name)).filter(|path| path.is_file()).collect()
 }
 
-/// Renames the files of Redis. Those that keep their names, such as mount points, are recorded in the
-/// identity in `node_dir`. May be repeated after a crash.
+/// Renames the data files of Redis. A file that cannot be renamed, such as a mount point, has its
+/// fingerprint recorded in the node's identity file in `node_dir` instead. May be repeated after a crash.
 pub(super) fn set_aside(config: &Config, node_dir: &Path) -> Result<(), Failure> {
     let mut known = BTreeSet::new();
     for file in existing_files(config) {
@@ -56,7 +57,7 @@ pub(super) fn refuse_foreign(config: &Config) -> Result<(), Failure> {
     let remedy = "To replace the data of a single node with this file's, delete node.json, log and snapshots from its \
         data directory. In a cluster, use `quorate import`";
     for file in existing_files(config) {
-        // Only the node's user needs to be able to read its files, so an unreadable one is not its own.
+        // The node can always read the files that it has written, so an unreadable file is not its own.
         if !dump_fingerprint(&file).is_ok_and(|fingerprint| known.contains(&fingerprint)) {
             let detail = format!(
                 "{} is not the latest dump of this node, which has its own data and would not load it. To keep that \

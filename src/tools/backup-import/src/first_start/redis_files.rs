@@ -73,7 +73,7 @@ fn parse_manifest(manifest: &[u8], dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
         match (path, value("type")) {
             (Some(path), Some(b"b")) if bases.is_empty() => bases.push(path),
             (Some(path), Some(b"i")) => increments.push(path),
-            // A rewrite has replaced this file.
+            // Type `h` (history) marks a file that a rewrite has replaced.
             (Some(_), Some(b"h")) => {}
             _ => bail!("line {} is not a valid entry of a manifest", index + 1),
         }
