@@ -9,7 +9,8 @@ use quorate_config::Secret;
 
 use crate::error::Failure;
 
-/// There is no flag for the token, because other users can see a process's arguments.
+/// The environment variable that contains the token. There is no flag for the token, because other users
+/// can see a process's arguments.
 pub(crate) const TOKEN_ENV: &str = "QUORATE_TOKEN";
 
 /// Returns the token to send, as the value of `Authorization`. It comes from the file, or else from the

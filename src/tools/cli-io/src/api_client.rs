@@ -34,8 +34,8 @@ impl CliRequest {
         Self { request: ApiRequest::new(method, path), is_write, about }
     }
 
-    /// Creates a request for one key. `query` is empty or begins with `?`. A write has an idempotency key, so
-    /// it goes to the next endpoint even if its response was lost.
+    /// Creates a request for one key. `query` is empty or begins with `?`. A write gets an idempotency key,
+    /// so it can safely be retried at the next endpoint even if its response was lost.
     pub fn for_key(method: Method, name: KeyName, query: &str) -> Self {
         let is_write = method != Method::GET && method != Method::HEAD;
         let mut request = ApiRequest::for_key(method, &name.ns, name.key.as_bytes(), query);
@@ -197,7 +197,8 @@ pub fn write_failed(error: ClientError) -> Failure {
 
 fn failure(error: ClientError, is_write: bool, about: &Subject) -> Failure {
     let failure = classify(error, is_write, about);
-    // A problem type proves that the endpoint is right, and its detail may quote anything.
+    // If the server returned a problem type, the endpoint is a Quorate node and needs no such hint. The
+    // problem's detail may quote any text, so it could match by accident.
     match endpoint_mistake(&failure.message()).filter(|_| failure.code.is_none()) {
         Some(hint) => failure.hint(hint),
         None => failure,

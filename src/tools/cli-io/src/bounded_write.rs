@@ -19,8 +19,8 @@ use rustix::io::Errno;
 /// The number of bytes that a writable pipe accepts without blocking.
 const PIPE_CHUNK_BYTES: usize = 4096;
 
-/// A poll guarantees space for only one writer. All descriptors share this lock, because stdout and stderr
-/// are often the same pipe.
+/// Serializes writes, because a successful poll guarantees space for only one writer. All descriptors share
+/// this lock, because stdout and stderr are often the same pipe.
 static WRITING: Mutex<()> = Mutex::new(());
 
 /// Writes `bytes`, and returns whether all of them were written. The rest is dropped once the reader has

@@ -22,8 +22,8 @@ static MESSAGE_FORMAT: OnceLock<Format> = OnceLock::new();
 
 /// Whether [`drop_when_blocked`] has been called.
 static DROPS_WHEN_BLOCKED: AtomicBool = AtomicBool::new(false);
-/// How long a message then waits for its reader. It is longer than for a log line, because the message may be
-/// the only explanation of an exit.
+/// How long a message waits for its reader after `drop_when_blocked`. It is longer than for a log line,
+/// because the message may be the only explanation of an exit.
 const BLOCKED_WAIT: Duration = Duration::from_secs(1);
 
 /// How results are written.
@@ -130,7 +130,8 @@ fn write(mut to: impl Write + AsFd, bytes: &[u8]) -> io::Result<()> {
     to.flush()
 }
 
-/// Keeps stored data from controlling the terminal. Newlines and tabs are harmless, and stay.
+/// Escapes control characters, so that stored data cannot control the terminal. Newlines and tabs are
+/// harmless, and are kept.
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
@@ -153,7 +154,7 @@ pub fn set_message_format(format: Format) {
     MESSAGE_FORMAT.get_or_init(|| format);
 }
 
-/// Prints a remark that only a person needs. Scripts do not see it.
+/// Prints a notice only if stderr is a terminal, so that scripts do not see it.
 pub fn print_if_terminal(text: &str) {
     if on_terminal() {
         notice(text);
@@ -204,7 +205,8 @@ pub fn print_failure(failure: &Failure, format: Format) {
     }
 }
 
-/// Credentials are masked field by field, because masking the serialized object could break its syntax.
+/// Returns a failure as a JSON object. Credentials are masked field by field, because masking the
+/// serialized object could break its syntax.
 fn failure_json(failure: &Failure) -> Value {
     let mut object = json!({
         "code": failure.code.as_deref().unwrap_or(failure.exit.name()),

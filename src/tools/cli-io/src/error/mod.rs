@@ -28,7 +28,8 @@ pub enum Exit {
     Unavailable = 5,
     /// The write may have been applied, or a bulk command was applied in part.
     Unknown = 6,
-    /// The node has been removed from its cluster, so a restart is useless. The systemd unit names this code.
+    /// The node has been removed from its cluster, so a restart is useless. The systemd unit lists this
+    /// code so that it does not restart the node.
     Removed = 7,
 }
 

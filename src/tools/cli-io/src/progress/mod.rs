@@ -113,7 +113,8 @@ impl Counter {
         self.0.done.load(Ordering::Relaxed)
     }
 
-    /// The total is never below the count, because a source may grow while it is read.
+    /// Returns the total work, if it is known. It is raised to the completed work, because a source may
+    /// grow while it is read.
     fn total(&self) -> Option<u64> {
         let total = self.0.total.load(Ordering::Relaxed);
         (total > 0).then(|| total.max(self.done()))
@@ -189,7 +190,7 @@ enum Sink {
     Lines { format: Format, write: Box<dyn FnMut(&str) + Send>, next: Duration },
 }
 
-/// Turns counters into reports. The caller supplies the time.
+/// Builds progress reports from the counters, and sends them to the sink. The caller supplies the time.
 struct Reporter {
     phase: &'static str,
     unit: Unit,
