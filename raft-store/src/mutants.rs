@@ -19,7 +19,8 @@ pub(crate) fn stored(config: Membership) -> Membership {
     }
 }
 
-/// Returns a copy of an entry without its proposal ids, which would make a second application harmless.
+/// Returns a copy of an entry without its proposal ids. The `ApplyTwice` mutant needs this, because the ids
+/// would make a second application harmless.
 pub(crate) fn untagged(entry: &CommandBatch) -> CommandBatch {
     let mut copy = BatchBuilder::new();
     for command in entry.commands().flatten() {

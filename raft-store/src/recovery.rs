@@ -195,9 +195,10 @@ pub async fn stored_term(log: &SharedLog, group: GroupId) -> io::Result<u64> {
     Ok(GroupLog::new(log, group).read_vote().await?.map_or(0, |vote| vote.leader_id.term))
 }
 
-/// Durably gives a closed replica's group new members, after its majority is permanently lost. The term of
-/// `leader_id` must be higher than any that a survivor has seen. Only this replica can then be elected, which
-/// commits its entire log. A repeated call changes nothing.
+/// Forces new members on the group of a closed replica, after the group has permanently lost its majority.
+/// It durably writes a vote and a membership entry for `leader_id`, whose term must be higher than any that
+/// a surviving replica has seen. Only this replica can then be elected, and its election commits its entire
+/// log. A repeated call changes nothing.
 ///
 /// # Errors
 /// If the log or the snapshot store has failed.
@@ -225,9 +226,10 @@ pub async fn force_members(
         .await
 }
 
-/// Frees the disk space of a closed replica, except its vote. The log is cleared first. A log that begins
-/// after a missing snapshot would need repair, while a snapshot without a log only means that the replica
-/// lags. Each step is durable before the next. Needs tokio's runtime.
+/// Deletes the log and the snapshot of a closed replica, but keeps its vote. Needs tokio's runtime.
+///
+/// The log is durably cleared first, in case of a crash between the two steps. A log that begins after a
+/// missing snapshot would need repair, while a snapshot without a log only means that the replica lags.
 ///
 /// # Errors
 /// If the log or the snapshots have failed.

@@ -1,5 +1,8 @@
-//! Identifies a command or a key that stops every replica, so that an operator can remove it. Error messages
-//! print these addresses, and `quorate repair` parses them.
+//! Addresses of a command or a key that stops every replica, and the skipping of such a command.
+//!
+//! All replicas apply the same log, so a command that panics stops them all, and does so again at each
+//! restart. The error message prints the address, and an operator passes it to `quorate repair`. A skipped
+//! command is replaced with a no-op whenever its log entry is read.
 
 use std::str::FromStr;
 use std::{fmt, io};
@@ -66,8 +69,8 @@ pub enum SkipError {
     Log(#[from] io::Error),
 }
 
-/// Returns whether the cluster stays consistent without a command: only a client's request to this group is
-/// lost.
+/// Returns whether the cluster stays consistent if this command is skipped. That is so if only a client's
+/// request to this group is lost, and no other group or metadata depends on it.
 pub(crate) fn is_skippable(group: GroupId, command: &Command) -> bool {
     let is_bulk = matches!(
         command,

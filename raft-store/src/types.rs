@@ -51,8 +51,9 @@ impl<T: Send + 'static> openraft::raft::responder::Responder<TypeConfig, T> for 
     }
 }
 
-/// The term and the node of a leader. They are ordered, so that two candidates of one term do not block each
-/// other.
+/// The term and the node of a leader. Ids are ordered by term and then by node. Unlike in standard Raft, a
+/// voter may therefore switch to a higher candidate of the same term, so that two candidates do not block
+/// each other.
 pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 /// A Raft vote. A committed vote means that a quorum has elected the candidate as leader.
 pub type Vote = openraft::impls::Vote<LeaderId>;

@@ -1,4 +1,5 @@
-//! glibc's `malloc`, with a count of the bytes in use. glibc's own `mallinfo2` would visit every free block.
+//! Wrappers of glibc's `malloc` family that count the bytes in use. The global allocator gets its blocks
+//! through them. They keep their own count because glibc's `mallinfo2` would visit every free block.
 
 #![allow(unsafe_code, reason = "there is no other way to call it")]
 
@@ -34,7 +35,8 @@ mod ffi {
 #[repr(align(64))]
 struct Counter(AtomicUsize);
 
-/// The bytes in use, divided by address, so that threads with different arenas rarely share a counter.
+/// The number of bytes in use, spread over several counters. A block's address selects its counter, so
+/// threads with different arenas rarely contend for one.
 static ALLOCATED: [Counter; 16] = [const { Counter(AtomicUsize::new(0)) }; 16];
 
 fn counter_of(block: *mut u8) -> &'static AtomicUsize {

@@ -47,11 +47,12 @@ const HEAP_STEP_BYTES: usize = 1 << 20;
 
 /// Tunes the allocator. A server calls this before it starts other threads.
 ///
-/// The pool of large blocks and the end of each heap retain at most `cache_bytes` of freed memory.
-/// `heaps_max` limits the number of glibc's arenas. Memory that is freed in one arena is useless to the
-/// threads of the others, so a map that loader threads have built would take up to twice its size while
-/// requests replace its entries. Above `resident_bytes_max` of anonymous memory, allocations first return
-/// the free pages to the operating system. They never fail because of that limit.
+/// - `cache_bytes` limits the freed memory that the pool of large blocks and the end of each heap retain.
+/// - `heaps_max` limits the number of glibc's arenas. Memory that is freed in one arena is useless to the
+///   threads of the others. So with many arenas, a map that loader threads have built would take up to
+///   twice its size while requests replace its entries.
+/// - Above `resident_bytes_max` of anonymous memory, allocations first return the free pages to the
+///   operating system. They never fail because of that limit.
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), expect(unused_variables))]
 pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>, resident_bytes_max: usize) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -77,9 +78,11 @@ pub fn allocated_bytes() -> u64 {
     0
 }
 
-/// Returns the bytes of resident memory that are not allocated, but that the last trim could not release,
-/// because they share pages with allocated blocks. It costs one atomic load, and is 0 before
-/// [`configure_malloc`]. Allocations keep it up to date, and [`measure_gaps`] does so while there are none.
+/// Returns the bytes that are lost to fragmentation (the *gaps*): resident memory that is not allocated,
+/// but that the last trim could not release, because it shares pages with allocated blocks.
+///
+/// The call costs one atomic load, and returns 0 before [`configure_malloc`]. Allocations keep the value up
+/// to date, and [`measure_gaps`] does so while the process allocates nothing.
 pub fn gap_bytes() -> u64 {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if !runs_inline() {

@@ -60,8 +60,8 @@ impl BlockPool {
         recently_used: false,
     };
 
-    /// Takes the newest of the blocks that are nearest to this size, unless it is over a quarter larger or
-    /// smaller.
+    /// Takes the pooled block whose size is nearest to `bytes`, and the newest one if several are equally
+    /// near. Returns `None` if even that block is over a quarter larger or smaller.
     fn take(&mut self, bytes: usize) -> Option<PooledBlock> {
         let distance = |at: &usize| match self.blocks[*at].bytes {
             has if fits(has, bytes) => 0,
@@ -133,7 +133,7 @@ unsafe fn return_to_pool(start: *mut u8) {
     }
 }
 
-/// Lowers the total size of the pooled blocks.
+/// Limits the total size of the pooled blocks to `bytes`, but to no more than `BYTES_MAX`.
 pub(crate) fn limit(bytes: usize) {
     lock_pool().bytes_max = bytes.min(BYTES_MAX);
 }
@@ -157,8 +157,8 @@ fn is_small(layout: Layout) -> bool {
     layout.size() <= thread_cache::BYTES_MAX && layout.align() <= MALLOC_ALIGN
 }
 
-/// The slow path of [`GlobalAlloc::alloc`], with its contract. It is a call, so that the fast path saves no
-/// registers.
+/// The slow path of [`GlobalAlloc::alloc`], with the same safety contract. It is never inlined, so that the
+/// fast path need not save registers.
 #[inline(never)]
 unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     if layout.align() > MALLOC_ALIGN {
@@ -169,7 +169,7 @@ unsafe fn alloc_uncached(layout: Layout) -> *mut u8 {
     is_reused(bytes).then(|| reuse(bytes)).flatten().unwrap_or_else(|| glibc::malloc(bytes))
 }
 
-/// The slow path of [`GlobalAlloc::dealloc`], with its contract.
+/// The slow path of [`GlobalAlloc::dealloc`], with the same safety contract.
 #[inline(never)]
 unsafe fn dealloc_uncached(start: *mut u8, layout: Layout) {
     unsafe {

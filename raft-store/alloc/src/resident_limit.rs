@@ -1,11 +1,13 @@
-//! Returns free pages to the operating system before they take the process over its memory limit.
+//! Returns free pages to the operating system (a *trim*) before they take the process over its memory
+//! limit.
 //!
-//! When large values replace smaller ones, they cannot use the gaps that those leave in the heap. The
-//! resident size then grows as fast as the values arrive, although the allocated bytes do not. A timer would
-//! be too late for that, so the allocations themselves trigger the check.
+//! When large values replace smaller ones, they do not fit into the *gaps*, the free space that the small
+//! values leave between other blocks of the heap. The resident size then grows as fast as the values
+//! arrive, although the allocated bytes do not. A timer would react too late, so the allocator reports its
+//! requests to this module, and they trigger the check.
 //!
-//! A page stays resident while any block in it is in use. The gaps that remain after a trim are therefore
-//! measured, so that the owner of the heap can store less.
+//! A page stays resident while any block in it is in use, so a trim cannot release all gaps. This module
+//! measures those that remain, so that the node can store less data to compensate.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -21,7 +23,7 @@ const COUNTED_BYTES_MIN: usize = 1 << 10;
 const STEP_DIVISOR: usize = 64;
 
 struct ResidentLimit {
-    /// It stays open, so that a check needs neither memory nor a free descriptor.
+    /// `/proc/self/statm`. The file stays open, so that a check needs neither memory nor a free descriptor.
     statm: File,
     bytes_max: usize,
     unchecked_bytes: AtomicUsize,
@@ -29,8 +31,8 @@ struct ResidentLimit {
     lowest_bytes: AtomicUsize,
     /// The resident memory outside of blocks after the last trim.
     trimmed_gap_bytes: AtomicUsize,
-    /// The part of it that was still unused at the last check. Newer gaps do not count, because the next trim
-    /// may release them.
+    /// The part of `trimmed_gap_bytes` that was still unused at the last check. Newer gaps do not count,
+    /// because the next trim may release them.
     gap_bytes: AtomicUsize,
 }
 

@@ -1,4 +1,4 @@
-//! Hides the machine's programs from this process.
+//! Clears the `PATH` of this process, so that sled cannot run the slow `sync` program.
 
 #![allow(unsafe_code, reason = "the environment can only be changed while no other thread reads it")]
 

@@ -121,7 +121,7 @@ pub(crate) fn allocate(bytes: usize) -> *mut u8 {
     take(bytes).unwrap_or_else(|| glibc::malloc(rounded(bytes)))
 }
 
-/// Caches a block of at most [`BYTES_MAX`] bytes if there is room. Returns whether it did.
+/// Caches a block of at most [`BYTES_MAX`] bytes unless its size class is full. Returns whether it did.
 ///
 /// # Safety
 /// The block must be from `malloc`, have at least [`rounded`] `bytes`, and not be used once it is cached.
@@ -131,8 +131,8 @@ pub(crate) unsafe fn add(start: *mut u8, bytes: usize) -> bool {
     CACHE.with(|cache| unsafe { cache.add(start, class_for(bytes)) })
 }
 
-/// Gives this thread's cache its room, unless the thread is exiting. A cache has none at first, so that only
-/// this call pays for checking the thread's state.
+/// Enables this thread's cache by setting its capacity, unless the thread is exiting. The capacity is 0 at
+/// first, so that only this call has to check whether the thread is exiting, and `add` does not.
 pub(crate) fn open() {
     let _ = OWNER.try_with(|_| ());
 }

@@ -1,4 +1,4 @@
-//! This test measures its whole process, so it has one to itself.
+//! Tests the limit on resident memory. The test measures its whole process, so it is alone in this binary.
 
 #![cfg(all(target_os = "linux", target_env = "gnu"))]
 

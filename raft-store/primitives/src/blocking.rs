@@ -1,7 +1,10 @@
 //! Runs slow or disk-bound work off the async executor.
 //!
-//! The work goes to tokio's blocking thread pool. In a simulated world it runs inline on the calling thread,
-//! so that the outcome is deterministic, and a caller that awaits it yields once afterwards.
+//! `run` and `spawn` pass the work to tokio's blocking thread pool. `compute` also limits how many threads
+//! work for clients at once, and `free` drops a large value in the background.
+//!
+//! Under the deterministic simulator (in a *simulated world*), the work runs inline on the calling thread,
+//! so that the outcome is reproducible. A caller that awaits the work then yields once afterwards.
 
 mod slices;
 
@@ -67,7 +70,7 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) {
     }
 }
 
-/// The permits to use a CPU for a client.
+/// One permit for each thread that may do CPU-bound work for clients at the same time.
 static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(compute_threads()));
 
 fn compute_threads() -> usize {
@@ -81,7 +84,7 @@ fn compute_threads() -> usize {
 /// If the work panics.
 pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let work = FreeOnDrop(Some(work));
-    // Simulated worlds share a process, and must not affect each other.
+    // Simulations take no permit: several of them share this process, and must not affect each other.
     let permit = if runs_inline() { None } else { THREADS.acquire().await.ok() };
     let done = run(move || {
         let _permit = permit;

@@ -4,9 +4,10 @@
 
 use crate::limits::CHUNK_BYTES;
 
-/// Returns the size of the chunks to send, in bytes. A value that is larger counts as large.
+/// Returns the size of the chunks to send, in bytes. A value above this size counts as large.
 ///
-/// A simulated world may choose a few dozen bytes, so that small values are transferred like large ones.
+/// The simulator may choose a few dozen bytes, so that its small values exercise the code that transfers
+/// large ones.
 #[inline]
 pub fn chunk_bytes() -> usize {
     #[cfg(any(test, feature = "simulation"))]

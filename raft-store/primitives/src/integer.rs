@@ -3,8 +3,8 @@
 /// Parses an integer exactly as Redis does (`string2ll` in its `util.c`): an optional `-`, then digits
 /// without a leading zero. `0` alone is zero. `-0`, `+1` and ` 1` are not integers.
 ///
-/// It looks at no more than 21 bytes, because a longer number overflows. Commands such as `HINCRBY` pass
-/// stored values of any size, and are not charged for that.
+/// It reads no more than 21 bytes, because a longer number overflows. That matters because commands such as
+/// `HINCRBY` pass stored values of any size, and parsing does not count towards their work limit.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (is_negative, digits) = text.strip_prefix(b"-").map_or((false, text), |digits| (true, digits));
     if !matches!(digits.first(), Some(b'1'..=b'9')) {

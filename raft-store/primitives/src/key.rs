@@ -19,7 +19,8 @@ pub const DEFAULT_NAMESPACE: NamespaceId = 0;
 /// exists as soon as it is used.
 pub const NUMBERED_NAMESPACES: NamespaceId = 1024;
 
-/// The bit that marks an internal namespace of fill leases for read-through. No other namespace has it.
+/// The bit that marks an internal namespace of fill leases. A fill lease is the exclusive right to fetch
+/// one missing key from the origin. No other namespace has this bit.
 pub const FILL_LEASES: NamespaceId = 1 << 15;
 /// The bit that marks an internal namespace of stored replies to idempotent requests. All namespace IDs from
 /// this value up are reserved for the server.
@@ -45,15 +46,16 @@ pub enum KeyError {
     UnnamedLock,
 }
 
-/// The longest stored key that needs no allocation. With its length and its slot, it is as large as a longer
-/// one.
+/// The longest stored key that needs no allocation. At this length, `Stored::Inline` is as large as
+/// `Stored::Shared`.
 const INLINE_BYTES_MAX: usize = 36;
 
 /// A namespace and a user key, ordered by namespace first.
 #[derive(Clone)]
 pub struct Key(Stored);
 
-/// Every layer of a request needs the slot, so it is computed only once.
+/// The bytes of a key: inline if they are short, and otherwise in a reference-counted buffer. The slot is
+/// stored too, because every layer of a request needs it.
 #[derive(Clone)]
 enum Stored {
     Inline { slot: Slot, len: u8, bytes: [u8; INLINE_BYTES_MAX] },
@@ -72,7 +74,8 @@ impl Key {
         Ok(Self::copy_of(namespace, user_key, slot_of(user_key), |parts| parts.concat().into()))
     }
 
-    /// Copies a valid user key that is in `slot`. If it is long, `concatenate` provides its memory.
+    /// Copies a valid user key that is in `slot`. If the key is too long to be stored inline, `concatenate`
+    /// joins the namespace ID and the user key in a buffer of the caller's choice.
     #[inline]
     pub fn copy_of(
         namespace: NamespaceId,
@@ -127,8 +130,8 @@ impl Key {
     }
 
     /// Returns the internal key that stores the reply to an idempotent request on this key. Both are in the
-    /// same slot. Each `owner`, which is below [`IDEMPOTENCY_RECORDS`], has a namespace of its own, so that
-    /// its usage is known.
+    /// same slot. `owner` stands for the requesting user, and is below [`IDEMPOTENCY_RECORDS`]. Each owner
+    /// has an internal namespace of its own, so that the memory of its records can be counted.
     pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
         let user_key = [&b"{"[..], &tag_of(self.slot()), b"}", request].concat();
         Self::copy_of(owner | IDEMPOTENCY_RECORDS, &user_key, self.slot(), |parts| parts.concat().into())

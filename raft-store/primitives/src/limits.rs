@@ -1,8 +1,16 @@
 //! All limits of the store. A value that exceeds a limit is rejected, never truncated.
+//!
+//! The comments use these terms:
+//! - A *heavy read* is too large for the event loop, and runs on a worker thread.
+//! - *Group time* is a group's replicated clock, which advances with its log entries.
+//! - An *idempotency record* is the stored result of a request with an idempotency key.
+//! - A *session* stores a group's replies to one node's proposals, until that node acknowledges them.
+//! - A *dry run* executes commands on a scratch map, so that their results can be committed afterwards.
+//! - A *staged* value or key has been sent to a group in advance, and is not visible yet.
 
 /// Longest key, in bytes, without its namespace.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
-/// Longest value an adapter accepts unless configured otherwise, in bytes.
+/// Longest value that the HTTP and Redis interfaces accept unless configured otherwise, in bytes.
 pub const VALUE_BYTES_MAX_DEFAULT: usize = VALUE_BYTES_CEILING;
 /// Longest string or element of a collection that the store itself accepts, in bytes, whatever the
 /// configuration says.
@@ -29,11 +37,11 @@ pub const COMPUTE_THREADS_MAX: usize = 8;
 /// The most heavy reads of collections that are in progress, each on a thread of its own. Most of them wait
 /// for a CPU.
 pub const SLICED_JOBS_MAX: usize = 32;
-/// The steps after which such a read lets others use its CPU. A step is about one lookup, so this takes a few
-/// ms.
+/// The steps after which a heavy read of a collection lets others use its CPU. A step is about one lookup,
+/// so such a time slice takes a few ms.
 pub const SLICE_STEPS: u32 = 16_384;
-/// The slices after which a read counts as long. Only two long reads for each thread continue, which limits
-/// their memory.
+/// The time slices after which a heavy read counts as long. Only two long reads for each thread continue at
+/// a time, which limits their memory.
 pub const SHORT_JOB_SLICES: u32 = 8;
 /// A value above this size is freed in the background, in bytes.
 pub const BACKGROUND_FREE_BYTES: usize = 256 << 10;
@@ -43,8 +51,8 @@ pub const BACKGROUND_FREES_MAX: usize = 256;
 /// The bytes that each element of a reply counts in addition to its payload. Without it, a reply of empty
 /// strings would be free.
 pub const REPLY_ELEMENT_OVERHEAD_BYTES: usize = 16;
-/// A `RESTORE` payload may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its size. A node
-/// decodes it, so the factor covers only what an uncompressed payload needs.
+/// A `RESTORE` payload may expand to [`VALUE_BYTES_CEILING`], or else to this multiple of its size. The
+/// payload is decoded in a node's memory, so the factor covers only what an uncompressed payload needs.
 pub const RESTORE_EXPANSION_MAX: usize = 4;
 /// An RDB value that the command line imports may expand to [`VALUE_BYTES_CEILING`], or else to this multiple
 /// of its size. LZF expands by at most 132, and a sorted set stores each member twice.
@@ -67,9 +75,11 @@ pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
 /// One part in this many of a group's budget for idempotency records is reserved for deletes, and for
 /// renewals and releases of locks.
 pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
-/// One user may always use one part in this many of the budget, whatever the others use.
+/// Each user may always use one part in this many of the budget for idempotency records, whatever the other
+/// users use.
 pub const IDEMPOTENCY_OWNER_DIVISOR: u64 = 64;
-/// One idempotency record may use one part in this many of the budget. A larger result is not stored.
+/// One idempotency record may use one part in this many of its group's budget for such records. A larger
+/// result is not stored.
 pub const IDEMPOTENCY_RECORD_DIVISOR: u64 = 4;
 /// How long a group may take to remove idempotency records after they have expired, in ms.
 pub const IDEMPOTENCY_REMOVAL_MS: u64 = 250;
@@ -84,13 +94,15 @@ pub const SESSION_REPLY_BYTES_MIN: usize = 64;
 pub const SESSION_TTL_MS: u64 = 120_000;
 /// The most incarnations of one node for which a group keeps a session.
 pub const SESSIONS_PER_NODE_MAX: usize = 8;
-/// The most pending invalidations in a group. Each is kept until all the keys that it covers are removed.
+/// The most pending invalidations (deletions by tag or prefix) in a group. Each is kept until all the keys
+/// that it covers are removed.
 pub const INVALIDATIONS_MAX: usize = 100_000;
 /// The most bytes of prefixes and tags in a group's pending invalidations. They are stored in the snapshot
 /// header.
 pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
-/// The most bytes of keyspace events that the commit of a dry run carries. With more, it emits the events of
-/// the writes that it consists of.
+/// The most bytes of keyspace events that a dry run passes to the commands that commit it. Above this size,
+/// those commands emit their own events instead, which name the resulting writes and not the original
+/// commands.
 pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
 /// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining
 /// commands are rejected and proposed again.
@@ -107,8 +119,8 @@ pub const CHEAP_WORK_BYTES_MAX: usize = 16 << 10;
 pub const DECIMAL_WORK_BYTES: usize = 8 << 10;
 /// The most work of the reads that are executed under one lock of the map.
 pub const READ_WORK_BYTES_MAX: usize = 8 << 20;
-/// A name in a hash or set is hashed by this many bytes from each end, so that a lookup is fast beside a huge
-/// name.
+/// Only this many bytes from each end of a hash field's or set member's name are hashed. A lookup hashes
+/// the stored names that it passes, so a huge name would otherwise make it slow.
 pub const HASHED_NAME_BYTES: usize = 512;
 /// The most stored bytes that a command with source keys, such as `SUNIONSTORE`, processes while the log is
 /// applied. A command that needs more runs on a worker thread of one node instead.
@@ -130,7 +142,8 @@ pub const TXN_DECIDED_WITHIN_MS: u64 = 60_000;
 /// How long a group keeps the abort record of a transaction, in ms of group time. It exceeds
 /// [`TXN_DECIDED_WITHIN_MS`] by more than any clock skew.
 pub const TXN_ABORT_RECORD_TTL_MS: u64 = 600_000;
-/// The most dirty keys tracked during a slot migration. Beyond this, the copy restarts.
+/// The most dirty keys (keys that change while their slot is copied) that a slot migration tracks. Beyond
+/// this, the copy restarts.
 pub const DIRTY_KEYS_MAX: usize = 1 << 20;
 /// The most bytes of dirty keys tracked during a slot migration. Beyond this, the copy restarts.
 pub const DIRTY_KEYS_BYTES_MAX: usize = 256 << 20;
@@ -139,17 +152,18 @@ pub const STAGED_SLOTS_TTL_MS: u64 = 60_000;
 /// The size of the chunks in which large data is sent, in bytes. Senders call
 /// [`chunk_bytes`](crate::chunk_size::chunk_bytes), which the simulator can override.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// After a changed item, this many items of two clones of a collection are searched for one that both have.
+/// How far the comparison of two versions of a collection looks ahead. After an item that differs, it
+/// searches this many items of each version for one that both have.
 pub const DIFF_WINDOW_ITEMS: usize = 4096;
 /// The most values that are staged in one group at a time.
 pub const STAGED_VALUES_MAX: usize = 1024;
-/// The most of those that the imports and mirrors of one namespace may have.
+/// The most staged values in one group that may belong to the imports and mirrors of one namespace.
 pub const STAGED_IMPORTS_MAX: usize = STAGED_VALUES_MAX / 4;
 /// How long a group keeps a staged value after its latest chunk, in ms of group time.
 pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
-/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An entry
-/// with a larger version is imported nevertheless: otherwise one such import would make every later backup
-/// impossible to restore.
+/// An import raises the version counter at most to this value, so that versions stay exact in JSON. An
+/// entry with a larger version is still imported. If it were refused, one import that takes the counter to
+/// this limit would make every later backup impossible to restore.
 pub const IMPORTED_VERSION_MAX: u64 = 1 << 52;
 /// The bytes of records in one page of a backup, before compression. The last record may make it larger.
 pub const BACKUP_PAGE_BYTES: usize = 1 << 20;
@@ -182,28 +196,28 @@ pub const EXPIRED_REMOVED_PER_COMMAND: usize = 2;
 pub const EXPIRED_PENDING_SHARE: usize = 32;
 /// The most expired keys that an entry removes from the backlog. This limits the time to apply one entry.
 pub const EXPIRED_PENDING_REMOVED_MAX: usize = 2048;
-/// The most due hash fields that a log entry removes, besides those of the keys that its commands use.
+/// The most expired hash fields that a log entry removes, besides those of the keys that its commands use.
 pub const EXPIRED_FIELDS_REMOVED_PER_ENTRY: usize = 4096;
-/// The most due hash fields that a log entry removes from the keys that its commands use. A command whose
-/// keys have more is retried in a later entry.
+/// The most expired hash fields that a log entry removes from the keys that its commands use. A command
+/// whose keys have more is retried in a later entry.
 pub const EXPIRED_FIELDS_BEFORE_COMMANDS_MAX: usize = 16_384;
-/// How many more due fields a log entry removes for each of its commands.
+/// How many more expired hash fields a log entry removes for each of its commands.
 pub const EXPIRED_FIELDS_REMOVED_PER_COMMAND: usize = 16;
-/// The most hashes from which a log entry removes due fields. Each command adds
+/// The most hashes from which a log entry removes expired fields. Each command adds
 /// [`EXPIRED_REMOVED_PER_COMMAND`].
 pub const EXPIRED_HASHES_PER_ENTRY: usize = 1024;
 /// The most keys in one scan page, not counting further keys at the same position as the last one.
 pub const SCAN_KEYS_MAX: usize = 4096;
 /// The most entries that one scan page visits, whether or not it returns them. The map is locked meanwhile.
 pub const SCAN_VISITED_MAX: usize = 8192;
-/// A visited entry counts once more towards [`SCAN_VISITED_MAX`] for this many bytes of its key, which a scan
-/// hashes.
+/// A scan hashes each key that it visits. So for every this many bytes of its key, an entry counts as one
+/// more visit towards [`SCAN_VISITED_MAX`].
 pub const SCAN_VISIT_KEY_BYTES: usize = 512;
 /// The most bytes of keys and values in one scan page. The first value is returned whatever its size.
 pub const SCAN_BYTES_MAX: usize = 8 << 20;
-/// The bytes of encoded entries in one snapshot chunk, before compression. This is a little less than a power
-/// of two: the database stores two chunks in a slot of 2^n or 3 × 2^n bytes, and two chunks that do not
-/// compress just fit into one.
+/// The bytes of encoded entries in one snapshot chunk, before compression. This is a little less than a
+/// power of two, because sled stores two chunks in one disk slot of 2^n or 3 × 2^n bytes. Two chunks that
+/// do not compress then just fit into such a slot.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
 /// The bytes of a string that a preview shows.
 pub const PREVIEW_BYTES: usize = 128;
@@ -212,8 +226,9 @@ pub const PREVIEW_BYTES: usize = 128;
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = INVALIDATIONS_BYTES_MAX + (8 << 20);
 /// The names and settings of all namespaces, in bytes of JSON. They are part of a snapshot's header.
 pub const NAMESPACE_CATALOG_BYTES_MAX: usize = 6 << 20;
-/// The size of one database value, in bytes. A longer chunk is split into pieces, because the database writes
-/// a value in one go, which stalls WAL syncs. Two pieces fit into one database slot, as two chunks do.
+/// The size of one value in a sled database, in bytes. A longer chunk is split into pieces, because sled
+/// writes a value all at once, which stalls WAL syncs. Two pieces fit into one of sled's disk slots, as two
+/// chunks do.
 pub const SNAPSHOT_PIECE_BYTES: usize = 255 << 10;
 /// The snapshot bytes that are written before the snapshot store flushes on its own. The log's next write may
 /// wait until they are on the disk.
@@ -243,13 +258,13 @@ pub const SNAPSHOT_INSTALL_TRIES_MAX: u32 = 60;
 /// The most bytes of log entries replayed in one batch at startup. One more batch is decoded and one more
 /// read concurrently.
 pub const REPLAY_BATCH_BYTES: u64 = 8 << 20;
-/// The bytes that one command may copy while a snapshot is written: the page of its key, and that of an
-/// evicted key.
+/// The bytes that one command is assumed to copy while a snapshot is written. The map is copy-on-write
+/// then, so the command copies the page of its key, and that of an evicted key.
 pub const COPIED_BYTES_PER_COMMAND: u64 = 8 << 10;
 /// The longest time for which one log entry waits for a snapshot to release memory, in ms. It is well below
 /// the time after which a leader that applies nothing steps down.
 pub const COPY_WAIT_MS_MAX: u64 = 2000;
-/// How often that entry checks the memory, in ms.
+/// How often a log entry that waits for a snapshot to release memory checks the memory again, in ms.
 pub const COPY_WAIT_POLL_MS: u64 = 2;
 /// The bytes of a map that are freed before the memory is released to the OS. Releasing it blocks other
 /// allocations for a few milliseconds.

@@ -4,8 +4,8 @@ use std::pin::Pin;
 
 use tokio::task::JoinHandle;
 
-/// Like [`tokio::spawn`], at the cost of one more allocation. tokio compiles about 15 KB of code for each
-/// type of future that it spawns, and here all have the same type.
+/// Like [`tokio::spawn`], but boxes the future, which costs one more allocation. tokio compiles about 15 KB
+/// of code for each type of future that it spawns, and all boxed futures have the same type.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_boxed(Box::pin(task))
 }

@@ -33,7 +33,7 @@ impl LogContents {
 #[derive(Debug)]
 pub(super) struct LogModel {
     states: VecDeque<LogContents>,
-    /// Number of the first state.
+    /// The number of the first element of `states`. States are numbered in submission order.
     first: u64,
     /// The unacknowledged appends, each with the number of its resulting state.
     reports: VecDeque<(u64, Receiver<std::io::Result<()>>)>,

@@ -26,7 +26,7 @@ pub(super) const ENTRIES: u64 = 40;
 /// The average number of entries per leader.
 const ENTRIES_PER_LEADER: u64 = 8;
 const KEYS: u64 = 6;
-/// A few of these fill a segment.
+/// The maximum size of a value. A few such values fill a log segment.
 const VALUE_BYTES_MAX: u64 = 120;
 
 /// The entries a group commits, with the state after each.
@@ -164,7 +164,8 @@ fn set(number: u64, value: Bytes, expiry: Expiry) -> Command {
     Command::Set(Set { key, value, content, expiry, condition })
 }
 
-/// The second entry assigns all slots to the group; without it, the others would change nothing.
+/// Returns a random payload for the entry at `index`. Entry 1 always assigns all slots to the group,
+/// because the later commands would otherwise change nothing.
 fn payload(index: u64, rng: &mut TestRng) -> Payload {
     let mut packer = BatchBuilder::new();
     match (index, rng.below(8)) {
@@ -183,7 +184,8 @@ fn payload(index: u64, rng: &mut TestRng) -> Payload {
     Payload::Normal(packer.finish(index / 2 * 1000, index))
 }
 
-/// Mostly counter increments, which reveal an entry that is applied twice or skipped.
+/// Returns a random command. Half are counter increments, which reveal an entry that is applied twice or
+/// skipped.
 fn command(rng: &mut TestRng) -> Command {
     let number = rng.below(KEYS);
     match rng.below(6) {

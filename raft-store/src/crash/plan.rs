@@ -18,9 +18,9 @@ pub(super) enum Step {
     Idle,
     /// Apply this many more entries from the log.
     Apply(u64),
-    /// Begin a snapshot.
+    /// Begin a snapshot by freezing the map.
     Freeze,
-    /// Build the one that was begun.
+    /// Build the snapshot that `Freeze` began.
     Build,
     /// Purge the entries that the snapshot covers, except for this many.
     Purge(u64),
@@ -28,11 +28,11 @@ pub(super) enum Step {
     Install(u64),
     /// Delete the replica's data.
     Retire,
-    /// Sweep the snapshots.
+    /// Remove the stored snapshots that are no longer needed.
     Sweep,
 }
 
-/// Steps, each with the number of its group.
+/// Returns random steps, each with the number of the group that performs it.
 pub(super) fn plan(groups: u64, steps: u64, rng: &mut TestRng) -> Vec<(usize, Step)> {
     (0..steps).map(|_| (rng.below(groups) as usize, step(rng))).collect()
 }

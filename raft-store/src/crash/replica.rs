@@ -17,7 +17,8 @@ use crate::{
 pub(super) struct ReplicaModel {
     pub(super) history: Arc<History>,
     pub(super) log: LogModel,
-    /// Where the current snapshot may end. The first is where it ends if nothing failed.
+    /// The log ids at which the current snapshot may end after a crash. The first is where it ends if
+    /// nothing failed.
     pub(super) snapshots: Vec<Option<LogId>>,
 }
 

@@ -133,7 +133,8 @@ impl Replica {
         Ok(())
     }
 
-    /// As openraft does: truncate what contradicts, install, purge.
+    /// Installs a snapshot as openraft does: truncates the conflicting entries, installs, and purges the
+    /// log.
     async fn install(&mut self, ahead: u64, stores: &Stores) -> io::Result<()> {
         let index = (self.next_to_apply() + ahead).min(ENTRIES) - 1;
         if index < self.next_to_apply() {

@@ -66,7 +66,7 @@ impl Case {
                 break;
             }
         }
-        // All of it was durable.
+        // Everything was durable, so the node must recover all of it.
         Node::open(&machine, model).await.map_err(|(error, _)| error).expect("there is power");
     }
 
@@ -130,7 +130,7 @@ async fn log_and_snapshots_survive_power_loss_at_every_operation() {
     }
 }
 
-/// Seeds each of the plans below is tried with.
+/// The number of seeds with which each of the plans below is run.
 const SEEDS: u64 = 6;
 
 /// Returns `full` if `FULL_TESTS` is set, and otherwise half of it.

@@ -1,8 +1,9 @@
 //! openraft's log storage for one group, backed by the node's shared WAL.
 //!
-//! This module only converts types. [`quorate_wal`] implements the contract: appended entries are readable on
-//! return, and are acknowledged in order after the sync, unless that is deferred. Uncached entries are read
-//! on a blocking thread. Long reads are split into batches of [`READ_BYTES_MAX`].
+//! This module mostly converts types, and [`quorate_wal`] implements openraft's contract. Appended entries
+//! are readable when `append` returns. They are acknowledged in order after they are synced, or possibly
+//! earlier if they all allow a deferred sync. Uncached entries are read on a blocking thread. Long reads
+//! are split into batches of [`READ_BYTES_MAX`].
 
 mod chunked_read;
 mod published;
@@ -73,8 +74,9 @@ impl GroupLog {
         self.submitted.subscribe()
     }
 
-    /// Publishes the stored vote, and returns the state in which all later votes will appear. Must be called
-    /// before openraft gets this log.
+    /// Publishes the stored vote, and returns the `PublishedState` in which all later votes will appear.
+    /// The read path checks the replica's vote there without querying openraft. Must be called before
+    /// openraft gets this log.
     ///
     /// # Errors
     /// If the log has failed, or the stored vote does not decode.

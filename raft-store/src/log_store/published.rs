@@ -1,8 +1,11 @@
-//! The vote and the membership of a replica, published before its log stores them.
+//! The newest vote and membership of a replica, which its log publishes as soon as openraft passes them in,
+//! before they are stored.
 //!
-//! openraft's metrics lag behind its actions, and a query of its core costs more than a read. But it acts on
-//! a vote only after it has passed it to the log, and it replicates only entries that it has appended. So
-//! what the log publishes on receipt is never older than anything that another node has seen of the replica.
+//! A linearizable read must confirm that a quorum still follows the leader, so it needs each replica's
+//! current vote. openraft's metrics lag behind its actions, and a query of its core task costs more than
+//! the read itself. But openraft acts on a vote only after it has passed the vote to the log, and it
+//! replicates only entries that it has appended. So the published state is never older than anything that
+//! another node has seen of the replica.
 
 use parking_lot::Mutex;
 
@@ -20,8 +23,9 @@ struct State {
 }
 
 impl PublishedState {
-    /// Returns the leader or candidate of the replica's newest vote. The replica has stored and sent nothing
-    /// for a later one. Returns `None` if it has never voted, and after [`Self::withdraw`].
+    /// Returns the leader or candidate of the replica's newest vote. The replica has stored and sent
+    /// nothing for any later leader or candidate. Returns `None` if it has never voted, and after
+    /// [`Self::withdraw`].
     pub fn vote(&self) -> Option<LeaderId> {
         let state = self.0.lock();
         state.vote.filter(|_| !state.is_withdrawn)
@@ -33,8 +37,8 @@ impl PublishedState {
         self.0.lock().membership
     }
 
-    /// Ends the publication. This must precede the opening of another instance of the replica, whose votes
-    /// are not published here.
+    /// Stops publishing the vote. Call this before the replica is opened again: the new instance does not
+    /// publish its votes here, so this state would become stale.
     pub fn withdraw(&self) {
         quorate_primitives::mutant!(ConfirmWhileClosed => return);
         self.0.lock().is_withdrawn = true;

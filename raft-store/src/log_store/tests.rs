@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::types::{SnapshotMeta, StoredMembership};
 
-/// Remembers what was applied last: as much of a state machine as the suite needs.
+/// A minimal state machine for the suite, which only remembers what was applied last.
 #[derive(Debug, Default, Clone)]
 struct Applied(Arc<Mutex<Inner>>);
 

@@ -1,9 +1,13 @@
 //! Limits the memory that copy-on-write takes while a frozen map is read.
 //!
-//! Each write to a frozen map copies a page, so small writes can double the map's size before its snapshot is
-//! complete. The reader releases each page that it has passed. Near the memory limit, entries therefore wait
-//! until the reader has freed as much as they will copy. This happens on every replica, and changes only when
-//! an entry is applied.
+//! A snapshot is written from a *frozen map*, an immutable view that shares its pages with the live map. A
+//! write to the live map must copy a shared page first, so small writes can double the map's size before
+//! the snapshot is complete. But the reader of the frozen map releases each page that it has passed. Near
+//! the memory limit, the state machine therefore delays a log entry until the reader has freed as much as
+//! the entry will copy.
+//!
+//! Each replica decides this for itself. That is safe, because the delay changes only the time at which an
+//! entry is applied, and not its result.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -36,8 +40,8 @@ impl Default for CopyGate {
 }
 
 impl CopyGate {
-    /// Creates a gate that keeps the allocated memory of the process within `heap_bytes_max`, and its sum
-    /// with the gaps in the heap within `resident_bytes_max`.
+    /// Creates a gate that keeps the allocated memory of the process within `heap_bytes_max`, and the sum
+    /// of allocated memory and heap fragmentation within `resident_bytes_max`.
     pub fn new(heap_bytes_max: u64, resident_bytes_max: u64) -> Self {
         Self {
             heap_bytes_max,
@@ -48,7 +52,8 @@ impl CopyGate {
         }
     }
 
-    /// Registers a reader that releases a frozen map as it goes, and depends on no client or peer.
+    /// Registers a reader of a frozen map. Log entries may wait for this reader, so it must release pages
+    /// as it reads, and must not wait for a client or a peer.
     pub fn reader(self: &Arc<Self>) -> FrozenReader {
         self.readers.fetch_add(1, Ordering::Relaxed);
         FrozenReader(self.clone())

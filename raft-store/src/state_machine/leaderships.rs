@@ -31,14 +31,15 @@ impl Leaderships {
         self.0.iter().copied()
     }
 
-    /// Appends the encoding, which must end its message. It is empty if there are no leaderships.
+    /// Appends the encoding. It has no length prefix, so it must be the last field of its message. It is
+    /// empty if there are no leaderships.
     pub fn put(&self, out: &mut Vec<u8>) {
         for entry in self.0.iter() {
             put_log_id(out, entry);
         }
     }
 
-    /// Reads the rest of a message.
+    /// Decodes leaderships from all the remaining input.
     ///
     /// # Errors
     /// If an entry's id is truncated.

@@ -1,13 +1,14 @@
 //! Live snapshot install: a running replica replaces its state with a snapshot from another node.
 //!
+//! The new map is loaded before openraft is given the snapshot. openraft keeps running meanwhile, whereas
+//! during its own install it would not respond to append or vote requests.
+//!
 //! The old map is freed before the new one is built, so the two are never in memory at once. Until the new
 //! map is ready, nothing is applied, no entry counts as applied, and readers see a map that owns no slots.
-//! openraft keeps running meanwhile, whereas during its own install it would not respond to append or vote
-//! requests.
 //!
 //! openraft may end up ignoring the snapshot, for example if its sender was deposed. The state is still
 //! valid, because a snapshot contains only committed entries. openraft then applies entries that the state
-//! already contains, and those are skipped.
+//! already contains, and the state machine skips those.
 
 use std::io;
 

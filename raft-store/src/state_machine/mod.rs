@@ -102,7 +102,8 @@ pub trait ApplyObserver: Send + Sync {
     /// Called with the keys of the `Get` commands of one log entry, and the map after that entry.
     fn on_reads(&self, _log_id: &LogId, _keys: &[Key], _map: &TtlMap) {}
 
-    /// Called with the id of a `Verify` command, and the map after its entry.
+    /// Called with the id of a `Verify` command, which starts a consistency check of the replicas, and the
+    /// map after its entry.
     fn on_verify(&self, _log_id: &LogId, _id: u64, _map: &TtlMap) {}
 }
 

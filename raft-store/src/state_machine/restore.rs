@@ -48,7 +48,8 @@ impl GroupStateMachine {
         self.restore_exempting(log, preloads, &[]).await
     }
 
-    /// Does the same as [`Self::restore`], but accepts invalid values for the `exempt` keys.
+    /// Does the same as [`Self::restore`], but accepts invalid values for the `exempt` keys, so that a
+    /// replica can load a snapshot whose bad keys are to be removed.
     ///
     /// # Errors
     /// If the log or the snapshot cannot be read.

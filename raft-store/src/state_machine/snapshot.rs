@@ -61,9 +61,8 @@ fn read(metadata: &SnapshotMetadata) -> Result<(SnapshotMeta, Leaderships), Deco
     ))
 }
 
-/// While set, overrides the snapshot that openraft sees as current. Clones share it.
-///
-/// Pinning keeps openraft on the same snapshot while it is being sent to a follower.
+/// Keeps openraft on the same snapshot while that snapshot is being sent to a follower. While the pin is
+/// set, openraft sees the pinned snapshot as the current one. Clones share the pin.
 ///
 /// openraft requests the current snapshot before each attempt to send one. With a newer snapshot, a retry
 /// could not resume where the previous attempt stopped, and a slow follower would never receive a complete

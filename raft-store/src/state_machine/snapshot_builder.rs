@@ -130,9 +130,8 @@ pub(super) fn write_snapshot(
     writer.finish(metadata)
 }
 
-/// Permits snapshot commits until it is permanently closed. Clones share its state.
-///
-/// The guard prevents a closed instance of a group from changing the group's snapshots.
+/// Prevents a closed instance of a replica from committing a snapshot, that is, from making it the group's
+/// current one. Clones share the guard's state.
 ///
 /// openraft's snapshot build and install tasks outlive its shutdown, as do the threads they wait for. A
 /// closed instance's snapshot is valid, but it could reappear after the group's snapshot was removed, or

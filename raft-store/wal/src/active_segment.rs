@@ -1,4 +1,7 @@
-//! The active WAL segment, to which new batches are appended.
+//! The active WAL segment: the file to which new batches are appended.
+//!
+//! A sync is faster if it overwrites blocks that were written before, so segments are normally filled with
+//! zeros in advance. That is skipped while the batches are large (*bulk writes*).
 
 use std::io;
 use std::sync::Arc;

@@ -1,14 +1,15 @@
 //! Deferred sync: appends that complete once written to the page cache, and are synced within
-//! [`WalOptions::sync_within`](super::WalOptions::sync_within).
+//! [`WalOptions::sync_within`](super::WalOptions::sync_within). Semi-sync replication uses them.
 //!
-//! Such appends survive a process crash, but not necessarily a power loss. Before a group's first deferred
-//! append, the log therefore writes a durable marker with the group and the current boot id. A marker from an
-//! earlier boot means that the group may have lost entries; it stays until the group's replica removes it.
-//! Markers of the current boot are cleared when the log is idle or closed, and with each new segment.
+//! Such appends survive a process crash, but not necessarily a power loss, and a replica must know whether
+//! it may have lost entries that it has acknowledged. Before a group's first deferred append, the log
+//! therefore writes a durable marker with the group and the current boot id. A marker from an earlier boot
+//! means that the group may have lost entries; it stays until the group's replica removes it. Markers of
+//! the current boot are cleared when the log is idle or closed, and with each new segment.
 //!
-//! After a failed sync the kernel may drop dirty pages, just like a power loss, so that also counts as a new
-//! boot: each such failure leaves an empty file, and the number of these files is added to the machine's boot
-//! id.
+//! After a failed sync the kernel may drop dirty pages, just like a power loss, so that also counts as a
+//! new boot: each such failure leaves an empty file, and the number of these files is added to the
+//! machine's boot id.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

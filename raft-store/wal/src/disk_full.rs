@@ -1,4 +1,8 @@
-//! Disk-full handling for the WAL: decides which operations may bypass those that are waiting for space.
+//! Disk-full handling for the WAL.
+//!
+//! If no new segment can be created, operations wait in the `StalledQueue`. But a node must still vote, and
+//! must purge entries to free space. So the end of each segment is reserved for such small operations, and
+//! this module decides which of them may bypass the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,18 +29,19 @@ pub(crate) struct StalledQueue {
     bytes: usize,
     /// Whether an operation other than an append waits.
     is_urgent: bool,
-    /// The queue capacity that the operations have not released yet.
+    /// The bytes that the operations still count against the capacity of the log's submission queue.
     charged: usize,
 }
 
 impl StalledQueue {
-    /// Returns whether a group waits for more than its entries. It does nothing else until its vote or
-    /// truncation is durable, so it could not take the snapshot that ends the shortage.
+    /// Returns whether an operation other than an append is waiting. A group does nothing else until its
+    /// vote or truncation is durable, so it could not take the snapshot that would free disk space.
     pub(crate) fn is_urgent(&self) -> bool {
         self.is_urgent
     }
 
-    /// Returns the queue capacity of the operations, which they no longer occupy afterwards.
+    /// Returns the bytes that the operations count against the capacity of the submission queue, and resets
+    /// that count. The caller releases the capacity.
     pub(crate) fn take_charge(&mut self) -> usize {
         std::mem::take(&mut self.charged)
     }

@@ -1,8 +1,8 @@
-//! The on-disk positions of one group's WAL entries, stored in chunks by log index. Each takes 12 bytes of
-//! memory.
+//! The on-disk positions of one group's WAL entries, stored in chunks by log index. Each position takes 12
+//! bytes of memory.
 //!
 //! A fully recovered log has no gaps. During recovery there may be gaps, because entries relocated by
-//! compaction are read after their successors, so any slot may be empty.
+//! compaction are read after their successors, so any element of a chunk may be empty.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,8 @@ fn free(freed: &mut Freed, slot: EntrySlot) {
 /// The entries of one group.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Entries {
-    /// The chunks, by index divided by [`CHUNK`]. Every chunk has an entry, and its last slot is not empty.
+    /// The chunks, keyed by log index divided by [`CHUNK`]. No chunk is empty, and neither is the last
+    /// `EntrySlot` of a chunk.
     chunks: BTreeMap<u64, Vec<EntrySlot>>,
     leaders: TermRuns,
     count: u64,
@@ -152,11 +153,11 @@ impl Entries {
 /// A term and the leader of that term.
 type Leader = (u64, u64);
 
-/// The runs, by their first index. Each run ends where the next one begins. It may include indexes that have
-/// no entry.
-///
-/// Run-length encoding of the term and leader of each WAL entry. Adjacent entries usually share both, so the
+/// The term and leader of each WAL entry, run-length encoded. Adjacent entries usually share both, so the
 /// cost per entry is negligible.
+///
+/// A *run* is a range of indexes with the same term and leader. The map is keyed by the first index of each
+/// run, which ends where the next one begins. A run may include indexes that have no entry.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct TermRuns(BTreeMap<u64, Leader>);
 

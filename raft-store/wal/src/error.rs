@@ -49,7 +49,8 @@ pub enum WalError {
         /// The name of the missing segment file.
         file: String,
     },
-    /// The log has segments but no end record, so a lost end could go unnoticed.
+    /// The log has segments but no end record (the file that states how far the log reaches), so a lost end
+    /// could go unnoticed.
     #[error(
         "the log's end record (an empty file named *.end) is missing, so the log may be incomplete; if this \
          directory is a copy, copy it again from the stopped node, including empty files"

@@ -5,10 +5,13 @@
 //! batch    magic 4 | header crc 4 | salt 8 | segment 8 | number 8 | length 4 | records crc 4
 //!          | records | padding to 8
 //! ```
-//! Integers are little-endian. The first line of a batch is its header. The header checksum covers the rest
-//! of the header, so a header is valid only in its own segment of its own log. Batches left over in a
-//! recycled file have a different segment number. Client data cannot imitate a header, because clients never
-//! see the salt. Batches are numbered consecutively across segments.
+//! The numbers are sizes in bytes, and integers are little-endian. The first line of a batch is its header.
+//! Batches are numbered consecutively across segments.
+//!
+//! The salt is a secret random number of the log. A batch header contains it and the segment number, and
+//! its checksum covers both, so a header is valid only in its own segment of its own log. Recovery
+//! therefore ignores batches left over in a recycled file, which have a different segment number. Client
+//! data cannot imitate a header, because clients never see the salt.
 
 use std::io;
 
@@ -96,7 +99,8 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, segment_id: SegmentId, batch: u64) -> i
     Ok(())
 }
 
-/// Marks a sealed batch as written before the previous batch was synced.
+/// Marks a batch as written before the previous batch was synced. Call it after `seal`, which sets the
+/// normal magic number.
 pub(crate) fn mark_previous_unsynced(batch: &mut [u8]) {
     batch[..4].copy_from_slice(&UNSYNCED_MAGIC);
 }

@@ -1,9 +1,9 @@
-//! The WAL's in-memory index: each group's vote, last purge and entry positions, and which segments are still
-//! live.
+//! The WAL's in-memory index: each group's vote, last purge and entry positions, and which segments still
+//! contain *live* entries, that is, entries that are neither purged nor truncated.
 //!
-//! Only [`Index::apply`] changes it. The writer calls it once a batch is durable, and recovery calls it when
-//! it reads the same batch. Both therefore build the same state, and the index is ahead of the disk only by
-//! deferred appends.
+//! Only [`Index::apply`] changes the index. The writer calls it once a batch is durable, and recovery calls
+//! it when it reads the same batch. Both therefore build the same state. The index is ahead of the disk
+//! only by appends whose sync is deferred.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +93,8 @@ impl Index {
         self.live.free(group, entries.truncate(0));
     }
 
-    /// Returns every group's vote, purge and commit, for the start of a segment.
+    /// Returns the records of a checkpoint: every group's vote, last purge and last committed entry. Each
+    /// segment begins with them, so that older segments are not needed for this state.
     pub(crate) fn checkpoint(&self) -> Vec<Effect> {
         let states = self.groups.iter().flat_map(|(&group, state)| {
             let vote = state.vote.clone().map(|vote| Effect::Vote { group, vote });

@@ -202,8 +202,8 @@ impl SharedLog {
     }
 
     /// Records that a group has committed up to `id`. The record is piggybacked on the group's next append,
-    /// or on the seal of an idle log, so after a crash the log may report an earlier committed entry, or
-    /// none.
+    /// or on the empty batch that an idle log writes. So after a crash the log may report an earlier
+    /// committed entry, or none.
     pub fn commit(&self, group: GroupId, id: EntryId) {
         if let Some(view) = self.memory().view.groups.get_mut(&group) {
             view.committed = Some(id);
@@ -275,8 +275,9 @@ impl SharedLog {
 
     async fn submit(&self, change: LogChange, done: Option<OnDurable>) -> io::Result<()> {
         let shared = &self.inner.shared;
-        // Only appends use queue capacity. Other operations are rare or awaited by their callers, and a queue
-        // full of entries must not block them, especially on a full disk.
+        // Only appends use queue capacity. The other operations need no limit, because they are rare or
+        // their callers wait for them. A queue full of entries must not block them, especially on a full
+        // disk.
         let charged = match &change {
             LogChange::Append { .. } => change.cost().min(shared.options.queue_bytes),
             LogChange::Vote { .. }
@@ -383,9 +384,9 @@ impl SharedLog {
         self.inner.shared.supply.limit_space(limits);
     }
 
-    /// Frees the disk space of purged entries in the background, including that of the active segment and of
-    /// the spares. The live entries move to new segments, which start small again. Does nothing if a quarter
-    /// or more of the log is live.
+    /// Frees the disk space of purged entries in the background, including that of the active segment and
+    /// of the spare files that are kept for reuse. The remaining (live) entries move to new segments, which
+    /// start small again. Does nothing if a quarter or more of the log is live.
     pub fn shrink(&self) {
         self.memory().shrink_requested = true;
         self.inner.shared.work.notify_one();

@@ -35,7 +35,7 @@ impl LogChange {
         }
     }
 
-    /// Returns the bytes that the change is charged in the queue.
+    /// Returns the bytes of queue capacity that the change needs.
     pub(crate) fn cost(&self) -> usize {
         OPERATION_COST + self.stored_bytes()
     }
@@ -60,7 +60,7 @@ impl LogChange {
 pub(crate) struct LogOperation {
     pub(crate) change: LogChange,
     pub(crate) done: Callback,
-    /// The bytes that the operation was charged in the queue. They are returned when it is complete.
+    /// The bytes of queue capacity that the operation occupies. They are released when it is complete.
     pub(crate) charged: usize,
     /// The operation's sequence number, starting at 1. `WalState::enqueue` sets it.
     pub(crate) number: u64,
@@ -71,7 +71,8 @@ pub(crate) struct LogOperation {
 /// writer's thread, so it must not block.
 pub type OnDurable = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A [`OnDurable`] callback that is always called. If it is dropped by a panic, it is called with an error.
+/// An [`OnDurable`] callback that is always called. If it is dropped by a panic, it is called with an
+/// error.
 pub(crate) struct Callback(Option<OnDurable>);
 
 impl Callback {

@@ -58,8 +58,8 @@ pub(crate) fn next_segment_bytes(previous_bytes: u64, segment_bytes: u64) -> u64
 /// The disk space that a log may use. It changes while the log is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SpaceLimits {
-    /// The free bytes that the log leaves for the snapshot which allows it to be purged. Appends wait rather
-    /// than use them. 0 lets the log fill the disk.
+    /// The free disk space that the log must leave, in bytes. A snapshot needs this space, and the log can
+    /// be purged only after a snapshot. Appends wait rather than use it. 0 lets the log fill the disk.
     pub kept_free_bytes: u64,
     /// The bytes of obsolete segments to keep for reuse. A log that grows again then need not fill new ones
     /// with zeros.
@@ -85,12 +85,14 @@ pub struct WalOptions {
     /// A secret random salt for a new log, which prevents client values from imitating a batch header. An
     /// existing log keeps its own salt. It is passed in because this crate generates no randomness.
     pub salt: u64,
-    /// A monotonic clock in nanoseconds, used for [`super::WalStats`] and to expire cached entries. With a
-    /// constant clock, they never expire. It is passed in because this crate reads no clock.
+    /// A monotonic clock in nanoseconds, used for [`super::WalStats`], to time deferred syncs and to expire
+    /// cached entries. With a constant clock, cached entries never expire. It is passed in because this
+    /// crate reads no clock.
     pub clock: fn() -> u64,
     /// The longest time from a deferred append to the start of its sync. Later appends wait for that sync.
     pub sync_within: Duration,
-    /// A number that is different after each boot of the machine.
+    /// A number that is different after each boot of the machine. The log uses it to detect that unsynced
+    /// appends may have been lost.
     pub boot_id: u64,
 }
 

@@ -1,8 +1,13 @@
-//! WAL segment preallocation: the state through which the background thread supplies the writer with its next
-//! segment.
+//! WAL segment preallocation: the state through which the background thread supplies the writer with its
+//! next segment. The writer requests and takes segments through `SegmentSource`, and the thread reports
+//! each attempt to `Preallocator::record_attempt`.
 //!
 //! A full disk is not a failure here, because the segment that cannot be created is a separate file without
 //! acknowledged data. The log reports that it is full and retries until space is free.
+//!
+//! The log also stops growing before it would use the space that is *kept free* for a snapshot. It is then
+//! *at its limit*. To *overdraw* is to use that space anyway, for an operation that must not wait, such as
+//! a vote.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -55,14 +60,15 @@ pub(crate) struct PreallocatorState {
     pub(crate) requested: Option<(u64, u64)>,
     /// The request that replaces `requested` once the unused files, including `ready`, are discarded.
     pub(crate) restart: Option<(u64, u64)>,
-    /// The size of the segment from which that of the next one is derived.
+    /// The size of the previous segment in bytes. Segments double in size until they reach the configured
+    /// one.
     pub(crate) previous_bytes: u64,
     pub(crate) zeros: ZeroFill,
     pub(crate) ready: Option<Arc<dyn DiskFile>>,
-    /// The segments to remove: at most as many as the log had.
+    /// The obsolete segments that wait to be removed or recycled. There are at most as many as the log had.
     pub(crate) retired: VecDeque<Retired>,
     pub(crate) limits: SpaceLimits,
-    /// Whether the spares must be compared with `limits`, and a failed preallocation tried again.
+    /// Whether the thread must check its spare files against `limits`, and retry a failed preallocation.
     pub(crate) has_new_limits: bool,
     /// Whether the next segment may use the space that is kept free.
     pub(crate) may_overdraw: bool,

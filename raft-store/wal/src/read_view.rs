@@ -1,14 +1,17 @@
-//! The WAL's read view and entry cache: all appended entries, durable or not, with recent payloads in memory.
+//! The WAL's read view and entry cache: all appended entries, durable or not, with recent payloads in
+//! memory.
 //!
 //! ```text
 //!   purged │ first … … … … … … last │
 //!          │ stored    │ cached: on disk and in memory, or still queued for the writer
 //!          │           │ (in memory only, and never evicted)
 //! ```
-//! Eviction is FIFO, so the cache always contains a suffix of each group's log. For older entries only the
-//! index range is kept here; their positions are in the [`Index`]. The index has all of them, because only
-//! durable entries are evicted, and queued truncations and purges are already applied to the view. Evicted
-//! payloads are returned to the caller, which frees them after releasing the lock.
+//! Eviction is FIFO, so the cache always contains a suffix of each group's log. For the older entries, the
+//! view keeps only their range of log indexes, and the [`Index`] has their positions on disk. It has a
+//! position for every such entry, because only durable entries are evicted, and because queued truncations
+//! and purges are already applied to the view.
+//!
+//! Evicted payloads are returned to the caller, which frees them after releasing the lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -30,8 +33,8 @@ const CACHED_OVERHEAD_BYTES: u64 = size_of::<Cached>() as u64 + 56;
 /// An entry in memory.
 #[derive(Debug)]
 pub(crate) struct Cached {
-    /// The operation that appended the entry. It distinguishes the entry from a truncated one with the same
-    /// index.
+    /// The sequence number of the operation that appended the entry. It distinguishes the entry from a
+    /// truncated one with the same index.
     operation: u64,
     pub(crate) entry: LogEntry,
 }
@@ -160,7 +163,8 @@ fn stored_bytes(entries: &Entries, stored: Range<u64>) -> u64 {
 #[derive(Debug, Default)]
 pub(crate) struct View {
     pub(crate) groups: BTreeMap<GroupId, GroupEntries>,
-    /// The operations that have payloads in memory, oldest first. Some may have none any more.
+    /// The appends in eviction order, oldest first. Some may no longer have payloads in memory, because
+    /// their entries were truncated or purged.
     eviction: VecDeque<Appended>,
     cached: usize,
     cached_bytes: u64,

@@ -93,7 +93,8 @@ pub(crate) enum Effect {
         group: GroupId,
         id: EntryId,
     },
-    /// Sets or clears the marker that a group defers syncs during a boot.
+    /// Sets or clears the marker that a group acknowledges appends before their sync during this boot of
+    /// the machine. See the module `deferred_sync`.
     Defers {
         group: GroupId,
         boot: Option<Boot>,

@@ -1,18 +1,19 @@
 //! WAL recovery: rebuilds the [`Index`] from a log directory and prepares the tail for new batches.
 //!
-//! A batch is written only after the previous one was synced. A crash can therefore tear only the last batch,
-//! and a valid batch header proves that all earlier batches were durable. The log ends at the first offset
-//! without a valid batch. If a later batch header exists anywhere after that offset, the log is corrupt and
-//! recovery fails. A corrupt last batch is indistinguishable from a torn one, so the writer appends an empty
-//! batch (a seal) when the log is idle or closed.
+//! A batch is written only after the previous one was synced. A crash can therefore tear only the last
+//! batch, and a valid batch header proves that all earlier batches were durable. The log ends at the first
+//! offset without a valid batch. If a later batch header exists anywhere after that offset, the log is
+//! corrupt and recovery fails. A corrupt last batch is indistinguishable from a torn one, so the writer
+//! appends an empty batch (a seal) when the log is idle or closed.
 //!
-//! Batches written after a deferred sync are the exception, and their headers are marked. They prove nothing
-//! about earlier batches, and any subset of them may survive a crash. Those beyond the end of the log are
-//! erased, so that a later recovery cannot mistake them for a continuation.
+//! The exception is a batch that is written while the sync of an earlier one is still deferred. Its header
+//! is marked, and proves nothing about earlier batches. Any subset of such batches may survive a crash.
+//! Those beyond the end of the log are erased, so that a later recovery cannot mistake them for a
+//! continuation.
 //!
 //! A log that has lost its end looks like one that crashed earlier, so recovery also compares the log with
-//! its [`EndRecord`]. All checks come before the first change to a segment or to that record, so a log that
-//! is refused once is refused again.
+//! its [`EndRecord`], a file that states how far the log reaches. All checks come before the first change
+//! to a segment or to that record, so a log that is refused once is refused again.
 
 use std::collections::BTreeMap;
 use std::io;

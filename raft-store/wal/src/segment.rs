@@ -38,7 +38,7 @@ pub(crate) struct SegmentPool {
     /// The file count, excluding the next segment, below which more than one obsolete segment is kept for
     /// recycling. One is always allowed.
     files_max: usize,
-    /// Their `spare_bytes` are kept even above `files_max`.
+    /// The limits on disk space. Spares up to `limits.spare_bytes` are kept even above `files_max`.
     pub(crate) limits: SpaceLimits,
     spares: Vec<String>,
     /// The segments below this number are never recycled, because the log has shrunk since they were written.
@@ -104,7 +104,8 @@ impl SegmentPool {
         created.map(Some)
     }
 
-    /// Returns whether the log may grow by `bytes`. If the free space is unknown, the attempt shows it.
+    /// Returns whether the log may grow by `bytes` and still leave `limits.kept_free_bytes` free. Returns
+    /// `true` if the free space is unknown; a full disk then shows as a failed write.
     fn may_grow(&self, bytes: u64) -> bool {
         let kept = self.limits.kept_free_bytes;
         kept == 0 || self.disk.free_bytes().ok().is_none_or(|free| free >= kept + bytes)
@@ -130,8 +131,9 @@ impl SegmentPool {
         self.remove_spares_for(0);
     }
 
-    /// Removes the spares, and the unused segment `next` if it `is_prepared`, which may be a recycled one.
-    /// The segments before it will be removed too when they are retired.
+    /// Frees the unused files when the log shrinks. Removes the spares, and also the segment `next` if it
+    /// `is_prepared`, because it may be a recycled, full-size file. The segments before `next` will be
+    /// removed instead of recycled when they are retired.
     pub(crate) fn discard_unused(&mut self, next: u64, is_prepared: bool) {
         self.recycled_from = next;
         self.remove_all_spares();
@@ -241,7 +243,8 @@ pub(crate) fn erase_batch_header(file: &dyn DiskFile, offset: u64) -> io::Result
     file.write_at(offset, &[0; BATCH_HEADER_BYTES][..len as usize])
 }
 
-/// Zero-fills a range, syncing each chunk so the log's sync never waits for a segment of zeros.
+/// Zero-fills a range. Each chunk is synced separately, so that a sync of the active segment never has to
+/// wait for a whole segment of zeros.
 fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     let zeros = vec![0; ZERO_FILL_CHUNK.min(to.saturating_sub(from) as usize)];
     let mut at = from;

@@ -1,4 +1,5 @@
-//! WAL segment usage: the live bytes of each group in each segment.
+//! WAL segment usage: how many bytes of each group's entries in each segment are *live*, that is, neither
+//! purged nor truncated. The writer uses this to decide which segments to remove or compact.
 
 use std::collections::BTreeMap;
 

@@ -20,8 +20,7 @@ pub struct GroupLogStats {
 pub struct WalStats {
     /// The number of segment files in use.
     pub segments: u64,
-    /// The bytes of the segment files in use, at their configured size. A segment that was enlarged for a
-    /// large batch takes more.
+    /// The total size of the segment files in use, in bytes.
     pub disk_bytes: u64,
     /// The bytes of entries that no group has purged, in all segments.
     pub live_bytes: u64,
@@ -73,7 +72,8 @@ impl Default for WalHistograms {
     }
 }
 
-/// Returns a histogram with 20 bucket bounds, doubling from `first`. It is named when scraped.
+/// Returns a histogram with 20 bucket bounds, doubling from `first`. It has a placeholder name, and gets
+/// its real name when the metrics are scraped.
 fn doubling_histogram(first: f64) -> Histogram {
     let bounds = (0..20).map(|power| first * f64::from(1 << power)).collect();
     let options = HistogramOpts::new("unnamed", "unnamed").buckets(bounds);

@@ -2,8 +2,15 @@
 //! [`Writer::flush`] drives it, be that the log's thread, a test or a simulation.
 //!
 //! The writer never extends a file. It starts a batch only where all of it fits into preallocated blocks.
-//! Otherwise operations wait, except those that a node needs to keep voting and to free space (see
-//! `StalledQueue`).
+//! Otherwise operations wait (they are *stalled*), except those that a node needs to keep voting and to
+//! free space. The end of each segment is a *reserve* for those (see `StalledQueue`).
+//!
+//! The writer also maintains the log:
+//! - *Compaction* copies (relocates) the live entries of the oldest segment to the active one, so that the
+//!   old segment can be removed. An entry is *live* until it is purged or truncated.
+//! - *Shrinking* does the same for all segments, on request.
+//! - A *seal* is an empty batch that an idle log writes to prove that the previous batch was durable.
+//! - The *end record* is a file that states how far the log reaches, so that recovery detects a lost end.
 
 use std::collections::VecDeque;
 use std::io;
@@ -342,8 +349,9 @@ impl Writer {
         self.active.segment_id.segment < self.obsolete_below
     }
 
-    /// Declares all segments obsolete if that was requested, and is worth copying their live entries. Returns
-    /// whether the writer has moved to a new segment.
+    /// Begins to shrink the log, by declaring all segments obsolete, if that was requested and so little of
+    /// the log is live that copying it is worthwhile. Returns whether the writer has moved to a new
+    /// segment.
     fn shrink_step(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
         let mut locked = memory.lock();
         if !self.has_shrink_step(&locked) {
@@ -360,8 +368,9 @@ impl Writer {
         self.leave_obsolete_segment(memory)
     }
 
-    /// Moves to the next segment if the active one is obsolete and the next one is ready. Returns whether it
-    /// did. No write waits for that, and an error of the source is left for the write that needs the segment.
+    /// Moves to the next segment if the active one is obsolete and the next one is ready. Returns whether
+    /// it did. Writes do not wait for this move. If the next segment cannot be created, the error is
+    /// ignored here, and is reported to the write that needs the segment.
     fn leave_obsolete_segment(&mut self, memory: &Mutex<WalState>) -> io::Result<bool> {
         if !self.is_active_obsolete() || self.stalled {
             return Ok(false);
@@ -437,8 +446,9 @@ impl Writer {
         drop(memory);
         drop(evicted);
 
-        // The record is not synced, so that an occasional write costs no further sync. It still survives the
-        // kill of this process, and after a power loss the previous record is true as well.
+        // The end record is not synced, so that an occasional write costs no further sync. The new record
+        // still survives a kill of this process. A power loss may bring back the previous one, which is
+        // still a valid lower bound.
         self.end_record.advance(&*self.disk, end)
     }
 

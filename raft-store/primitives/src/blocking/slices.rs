@@ -1,7 +1,10 @@
-//! Time slices for computations of any length, so that they share the CPUs and can be cancelled.
+//! Time slices for computations of any length, such as a read of a huge collection, so that they share the
+//! CPUs and can be cancelled.
 //!
-//! A job has a thread, but runs only while it has one of the permits of [`compute`]. The collections count
-//! its steps. After each slice it queues for a permit again, which gives round-robin scheduling.
+//! Each computation (a *job*) has its own thread, but runs only while it has one of the CPU permits of
+//! [`compute`]. The code of the collections reports its progress to `count_steps`, where a *step* is about
+//! one lookup. After a fixed number of steps the slice ends, and the job queues for a permit again, which
+//! gives round-robin scheduling.
 
 use std::cell::{Cell, RefCell};
 use std::panic::resume_unwind;
@@ -81,7 +84,8 @@ fn end_slice() {
         STEPS_LEFT.set(SLICE_STEPS);
     } else {
         STEPS_LEFT.set(0);
-        // Unlike a panic, this is neither logged nor counted.
+        // Unwind to cancel the job. `resume_unwind` skips the panic hook, so the cancellation is not logged
+        // or counted as a panic.
         resume_unwind(Box::new("the job was cancelled"));
     }
 }

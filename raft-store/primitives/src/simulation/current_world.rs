@@ -1,4 +1,8 @@
-//! The simulated machine (world) that the current thread runs in.
+//! The simulated machine (a *world*) that the current thread runs in.
+//!
+//! The simulator runs all nodes on one thread, and enters a node's world while it runs that node's code.
+//! Code that needs a clock or a random number calls `world()`, and uses the real source if there is no
+//! world.
 
 use std::cell::RefCell;
 use std::marker::PhantomData;

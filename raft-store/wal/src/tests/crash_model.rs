@@ -8,7 +8,8 @@ use super::harness::{Model, ModelGroup, ModelRun, TestWal};
 use crate::operation::LogChange;
 use crate::testing::FaultyDisk;
 
-/// Returns whether `change` may become durable before the earlier operations of its group that are `waiting`.
+/// Returns whether `change` may become durable before the earlier operations of its group that are
+/// `waiting`.
 fn may_bypass(change: &LogChange, waiting: &[&LogChange]) -> bool {
     let commutes = |other: &&LogChange| match (change, other) {
         (LogChange::Purge { upto, .. }, LogChange::Append { entries, .. }) => {

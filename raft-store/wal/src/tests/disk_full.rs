@@ -13,7 +13,7 @@ use crate::{Disk as _, SharedLog, SpaceLimits, WalError, WalOptions};
 
 const SEGMENT: usize = OPTIONS.segment_bytes as usize;
 
-/// Appends to group 1, one entry a flush, until one is not acknowledged. Returns how many were.
+/// Appends to group 1, one entry per flush, until an entry is not acknowledged. Returns how many were.
 fn fill(wal: &mut TestWal) -> u64 {
     for index in 0.. {
         wal.append(1, vec![entry(index, 100)]);
@@ -290,8 +290,8 @@ async fn closing_a_full_log_reports_unwritten_operations() {
     assert_eq!(log.group_stats(1).entries, 1);
 }
 
-/// Returns a log that has stalled at its limit, with this many segments still free, and its acknowledged
-/// entries.
+/// Returns a log that has stalled at its space limit while the disk has space for `free_segments` more
+/// segments, and the number of its acknowledged entries.
 fn wal_at_its_limit(
     disk: &FaultyDisk,
     free_segments: usize,
