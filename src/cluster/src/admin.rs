@@ -1,4 +1,7 @@
 //! The client of admin RPCs: infrequent JSON requests to a specific node or to a group's leader.
+//!
+//! The components of the control plane use it to query or instruct other nodes. A request that addresses
+//! this node goes directly to the local `AdminHandler`, so callers need not treat their own node specially.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -87,7 +90,8 @@ impl AdminClient {
         nodes: Vec<NodeId>,
         request: &AdminRequest,
     ) -> Result<T> {
-        // The request itself cannot be repeated elsewhere after a timeout, because it may have been executed.
+        // Probe first, to find a working node. The request cannot be repeated elsewhere after a timeout,
+        // because it may have been executed.
         let mut probes = FuturesUnordered::new();
         for node in nodes {
             if node != self.storage.id {
@@ -121,7 +125,9 @@ impl AdminClient {
                     (Some(Outcome::NotApplied), Some(leader)) => Attempt::Redirect(Some(leader)),
                     (Some(Outcome::NotApplied), None) => Attempt::Unavailable(error.detail),
                     _ => {
-                        // The next request must go elsewhere: a slow node may use up the time of each one.
+                        // The outcome is unknown, so this request is not retried. Replace the cached
+                        // leader, because a slow node could otherwise use up the time of every later
+                        // request too.
                         router.cache_leader(group, error.leader);
                         Attempt::Finished(Err(error))
                     }

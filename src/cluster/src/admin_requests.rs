@@ -60,8 +60,8 @@ pub(crate) enum AdminRequest {
         ms: u64,
     },
     /// Takes a backup checkpoint at a group's leader, and ends the pause with this id. Returns the
-    /// checkpoint's description, or `None` if the group is no longer at `cut`. The only group of a cluster
-    /// needs no cut.
+    /// checkpoint's description, or `None` if the group's log has grown past `cut`, the position at which
+    /// it was paused. A cluster with a single group needs no `cut`.
     Checkpoint {
         group: GroupId,
         id: u64,
@@ -75,7 +75,8 @@ pub(crate) enum AdminRequest {
     },
     /// Returns the node's `SentinelState`.
     Sentinel,
-    /// Returns the `NodePeriod`s of any node that the requester does not have yet.
+    /// Returns the periods of the metrics history (`NodePeriod`) that the receiver has and the requester
+    /// lacks. They may describe any node.
     History {
         known: KnownPeriods,
     },
@@ -110,14 +111,15 @@ pub(crate) enum AdminRequest {
         digest: bool,
     },
     /// Returns a `FollowerReport` about the entry at `index` in a group that the node leads. Without an
-    /// `index`, it is one that covers all acknowledged writes. The response waits a while for `at_least`
-    /// followers to have the entry.
+    /// `index`, the leader chooses an index that covers all acknowledged writes. The response waits a while
+    /// for `at_least` followers to have the entry.
     Followers {
         group: GroupId,
         index: Option<u64>,
         at_least: usize,
     },
-    /// Fails if `node` is a voter that a group which the receiver leads cannot spare.
+    /// Fails if `node` is a voter without which a group would lose its quorum. The receiver must lead the
+    /// group.
     CheckRemoval {
         group: GroupId,
         node: NodeId,
@@ -164,8 +166,9 @@ pub(crate) enum AdminRequest {
 }
 
 impl AdminRequest {
-    /// Returns the lane of this request. Access frequencies are sent even by an idle node, and outweigh all
-    /// its other traffic. On a narrow link, reads and writes would queue behind them for good.
+    /// Returns the lane (the class of connection) on which this request is sent. Access frequencies use the
+    /// bulk lane, because even an idle node sends them, and they outweigh all its other traffic. On a link
+    /// with little bandwidth, reads and writes would otherwise queue behind them indefinitely.
     pub(crate) fn lane(&self) -> Lane {
         if matches!(self, Self::Frequencies { .. }) { Lane::Bulk } else { Lane::Control }
     }
@@ -174,7 +177,7 @@ impl AdminRequest {
 /// The response to an admin request.
 pub(crate) type JsonResponse = Result<serde_json::Value, Error>;
 
-/// What a node can provide, and which groups it leads.
+/// A node's resources and health, and the groups that it leads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub(crate) is_stopping: bool,
@@ -221,7 +224,8 @@ pub(crate) fn leader_of(
     leading.max_by_key(|(_, led)| led.term)
 }
 
-/// For each node, the ends of the first and the last of its periods that the requester has, in ms.
+/// For each node, the range of its metrics history that the requester already has: the end times of the
+/// first and the last period, in ms.
 pub(crate) type KnownPeriods = BTreeMap<NodeId, (u64, u64)>;
 
 /// The peer addresses known to one node.

@@ -60,8 +60,8 @@ impl ClusterNode {
         FollowerCount::begin(self, &self.control.admin, is_included).await
     }
 
-    /// Waits until `count` has reached `required`, which may be never. The count is current if the wait is
-    /// cancelled.
+    /// Waits until `count` has reached `required`, which may never happen. If the wait is cancelled,
+    /// `count` still has the latest result.
     pub async fn await_followers(&self, count: &mut FollowerCount, required: usize) {
         count.wait_for(&self.control.admin, required).await;
     }

@@ -1,12 +1,14 @@
-//! Keeps the times in the logs of idle groups current.
+//! Keeps the times in the logs of idle groups current, by logging an entry that has no other effect. There
+//! are two reasons to do so.
 //!
-//! Followers read the leader's wall clock from the log, so the leader logs an entry when that clock steps.
-//!
-//! The meta group's log needs the cluster time while clients state times (`docs/design/idempotency.md`).
-//! After an outage of all nodes, the cluster time resumes from the meta group's last entry. If the wall clock
-//! has been set back meanwhile, it adds nothing for the time since. The meta group can be idle for days, so
-//! the cluster time would then lie before the times that the data groups remember, and they would refuse
-//! every request that states a time.
+//! 1. Followers learn the leader's wall clock from the log, so the leader logs an entry when that clock
+//!    jumps.
+//! 2. A request with an idempotency key states, in cluster time, how long it is valid
+//!    (`docs/design/idempotency.md`). The cluster time is the meta group's clock. After an outage of all
+//!    nodes, it resumes from the meta group's last entry, and does not advance at all if the wall clock has
+//!    been set back meanwhile. The meta group can be idle for days. The cluster time would then lie before
+//!    the time up to which the data groups have expired such requests, and they would refuse every new one.
+//!    The meta group therefore logs an entry whenever it falls behind that time.
 
 use std::sync::Arc;
 
@@ -21,7 +23,8 @@ use tokio::time::Instant;
 
 use crate::limits::{CLUSTER_TIME_LAG_MS_MAX, RECONCILE_INTERVAL};
 
-/// Has the meta group log an entry, if a group that this node leads remembers a time well after its last one.
+/// Makes the meta group log an entry, if a data group that this node leads has expired idempotent requests
+/// up to a time well after the meta group's last entry.
 pub(crate) fn log_if_behind(storage: &Storage, requests: &Arc<Requests>) {
     let led = storage.data_groups().filter(|group| group.leads());
     let remembered_ms = led.map(|group| group.map().read().expired_requests_until_ms()).max().unwrap_or(0);

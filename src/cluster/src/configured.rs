@@ -1,9 +1,10 @@
-//! Applies the values that have changed in a node's configuration since its last start, where the cluster
-//! stores them too (`docs/design/membership.md`).
+//! Applies the values that have changed in a node's configuration since its last start. This concerns the
+//! users and settings that the cluster stores too, because they can be changed online
+//! (`docs/design/membership.md`).
 //!
 //! A single node applies every change, as a restarted Redis would. In a cluster, a node with an outdated
-//! configuration must not undo a newer change, so it replaces only a value that is still its own previous
-//! one.
+//! configuration must not undo a newer change, so it replaces the cluster's value only if that still equals
+//! the node's previously configured value.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ use crate::limits::CONFIGURED_RETRY_PAUSE;
 
 type Texts = BTreeMap<String, String>;
 
-/// Returns once the changes are applied. If there are any, that needs the meta group.
+/// Applies the changes, and retries until it succeeds. If there are any changes, this requires the meta
+/// group to be available.
 pub(crate) async fn apply_changes(node: &Node) {
     let previous = node.storage().identity.lock().identity.configured.clone();
     let configured = loop {
@@ -93,8 +95,8 @@ fn given_values(config: &Config) -> Texts {
     given
 }
 
-/// Makes the cluster follow the `changed` settings. Returns the names of those in which it keeps another
-/// value.
+/// Applies the `changed` settings to the cluster metadata. Returns the names of the settings for which the
+/// cluster keeps a different value.
 fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previous: &Texts) -> Vec<String> {
     let mut kept = Vec::new();
     for (name, text) in changed {
@@ -112,7 +114,8 @@ fn apply(metadata: &mut ClusterMetadata, config: &Config, changed: &Texts, previ
         match name.as_str() {
             EVICTION_POLICY => inherited.eviction = Some(config.maxmemory_policy),
             KEYSPACE_EVENTS => inherited.key_events = Some(config.notify_keyspace_events.clone()),
-            // Each node then has its own value again. The others might be unable to honour this one's.
+            // Remove the cluster-wide value, so that each node uses its own configuration again. The other
+            // nodes might be unable to honour this node's value.
             _ => drop(metadata.config.remove(name)),
         }
     }

@@ -1,10 +1,10 @@
 //! Counts the followers that have a client's writes, for Redis's `WAIT` and `WAITAOF`.
 //!
-//! A write's reply has no log index, and writes must not pay for one. The leader of each group therefore
-//! takes a read index when the count begins, which covers every acknowledged write, and reports how many
-//! followers have matched it. A follower that has the client's writes but lacks later ones is not counted, so
-//! the count may be too low but never too high. Only the leader's report counts: this node may have no
-//! replica of the group, or one that has missed the removal of voters.
+//! A write's reply does not contain its log index, and adding it would cost every write. The leader of each
+//! group therefore takes a read index when the count begins, which covers every acknowledged write, and
+//! reports how many followers have matched it. A follower that has the client's writes but lacks later ones
+//! is not counted, so the count may be too low but never too high. Only the leader's report counts: this
+//! node may have no replica of the group, or a replica that has missed the removal of voters.
 
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -56,7 +56,8 @@ impl GroupFollowers {
         };
         self.index = Some(index);
         self.in_majority = in_majority;
-        // A new leader has yet to learn what its followers have.
+        // Never lower the count: a new leader reports too few followers until it has learned what they
+        // have.
         self.count = self.count.max(count);
         true
     }
@@ -68,8 +69,8 @@ impl FollowerCount {
         self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
     }
 
-    /// Like [`Self::get`], but at most a majority minus one. One more replica has then synced each `sync`
-    /// write, even if the leader has not.
+    /// Like [`Self::get`], but at most a majority minus one. A majority syncs each `sync` write, so the
+    /// write is on the disks of one more replica than this count, even if the leader is not among them.
     pub fn in_majority(&self) -> usize {
         self.0.iter().map(|followers| followers.count.min(followers.in_majority)).min().unwrap_or(0)
     }

@@ -12,8 +12,9 @@ use quorate_group::LeaseTerms;
 use quorate_node::storage::{IdentityFile, Storage};
 use tokio::time::Instant;
 
-/// Records this process's lease if it is longer than the stored one, and returns what the process may
-/// promise. The data directory must be locked, so that the previous process makes no further promise.
+/// Records this process's lease if it is longer than the stored one. Returns the lease that the process may
+/// promise, and when the promises of the previous process end. The data directory must be locked, so that
+/// the previous process makes no further promise.
 pub(crate) fn begin(config: &Config, file: &mut IdentityFile) -> LeaseTerms {
     let own_ms = config.election_max;
     if file.identity.cluster.is_none() {

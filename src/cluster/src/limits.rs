@@ -10,8 +10,8 @@ pub const ADDRESS_DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum interval at which a node queries its peers for the addresses of unreachable nodes.
 pub const ADDRESS_DISCOVERY_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// How long a node at a new address waits for a response from its original, in case it is a copy. It outlasts
-/// the longest stall that peers tolerate.
+/// How long a node that starts at a new address searches for a running process with its id, in case its
+/// data directory is a copy. It outlasts the longest stall that peers tolerate.
 pub const COPY_CHECK_TIMEOUT: Duration = quorate_transport::limits::STALL_MAX.saturating_add(PROBE_TIMEOUT);
 
 /// How often a new node probes its seeds for a cluster to join or bootstrap.
@@ -58,7 +58,8 @@ pub const EVENTS_KEPT_MAX: usize = 500;
 /// How often a node looks for events while a replica lags or is being repaired.
 pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often a node looks for events and new verdicts although no change has been announced.
+/// How often a node looks for events and for changes of the cluster's health, although no change has been
+/// announced.
 pub const EVENTS_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often the record of a running operation is refreshed.
@@ -116,10 +117,11 @@ pub const HOT_KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 /// step.
 pub const BIG_KEYS_STEP_ENTRIES: usize = 8192;
 
-/// The search for big keys leaves the request's timeout divided by this number for its response.
+/// The search for big keys reserves the request's timeout, divided by this number, for sending its
+/// response.
 pub const BIG_KEYS_RESPONSE_DIVISOR: u32 = 10;
 
-/// How often a node warns that the gaps in its heap lower its memory limit.
+/// How often a node warns that heap fragmentation lowers its memory limit.
 pub const GAP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Minimum amount of freed memory that a node releases to the OS, in bytes. It is measured as the growth of
@@ -177,7 +179,7 @@ pub const SENTINEL_IMPAIRED_MAX: Duration = Duration::from_secs(2);
 /// How long a query, or a master that has resigned, waits for a change of the Sentinel master to arrive.
 pub const SENTINEL_SWITCH_WAIT: Duration = Duration::from_millis(500);
 
-/// How long clients may cache a node's IP address: the 30 s of Kubernetes's DNS, and those of a JVM.
+/// How long clients may cache a node's IP address: 30 s in Kubernetes's DNS, plus 30 s in a JVM.
 pub const DNS_CACHE_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// The polling interval during [`SENTINEL_SWITCH_WAIT`].
@@ -186,8 +188,8 @@ pub const SENTINEL_POLL: Duration = Duration::from_millis(20);
 /// How long the removal of a node waits until the leader of the meta group has removed it from that group.
 pub const META_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a leader must report a lagging replica before the idle groups of its node test that node's disk.
-/// Every election causes shorter reports.
+/// How long a replica must be reported as lagging before idle groups write an entry to test that replica's
+/// node. The delay ignores the short lags that every election causes.
 pub const LAG_PROBED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(2);
 
 /// How long a node's replica of the meta group must be reported as lagging before placement treats the node
@@ -197,14 +199,16 @@ pub const LAG_FAILED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(4);
 /// How often a learner may catch up and fall behind again before its promotion fails.
 pub const PROMOTION_ATTEMPTS_MAX: usize = 5;
 
-/// Replaces [`REPORT_INTERVAL`] while a group is unavailable.
+/// How often a node checks the availability of the groups while one is unavailable. Otherwise it uses
+/// [`REPORT_INTERVAL`].
 pub const AVAILABILITY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The shortest time between two of those checks, however often the metadata and the peers change.
+/// The shortest time between two availability checks, however often the metadata and the peers change.
 pub const AVAILABILITY_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// The time without requests, entries or changes after which a node suspends its background tasks. It
-/// outlasts the delays with which they follow up a change, such as that for an overdue transaction.
+/// The time without requests, entries or changes after which a node suspends its background tasks. It is
+/// longer than the delay with which any of those tasks reacts to a change, for example to resolve an
+/// overdue transaction.
 pub const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 /// After a majority has lost power, a group skips a range of key versions, so that it never reuses one. The
@@ -218,8 +222,8 @@ pub const REPORTED_KEY_CHARS_MAX: usize = 256;
 /// How often one node judges the health of the cluster, to report its changes as events.
 pub const VERDICT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long no route to a peer must have worked before the link counts as broken, and not as yet to be
-/// probed.
+/// How long a peer must have been unreachable on every route before the link counts as broken. Until then,
+/// it may merely not have been probed yet.
 pub const LINK_BROKEN_AFTER: Duration = Duration::from_secs(1);
 
 /// How often the leader of the meta group looks for replicas and leaderships that should move.
@@ -270,7 +274,7 @@ pub const GROUPS_ADDED_MAX: u32 = 64;
 pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
 
 /// Returns the bytes migrated in one step while there are no client writes, for a node with this
-/// `memory-max`. Each step costs about ten sequential entries.
+/// `memory-max`. Larger steps are faster, because each step costs about ten sequential log entries.
 pub(crate) fn migration_idle_step_bytes(memory_max: u64) -> u64 {
     (memory_max / 16)
         .clamp(MIGRATION_STEP_BYTES, quorate_primitives::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
@@ -302,7 +306,8 @@ pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
 /// the disk.
 pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of dirty keys at which the source group stops writes for the cut-over.
+/// Maximum number of dirty keys (keys written since they were copied) at which the source group stops
+/// writes for the cut-over.
 pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 
 /// Maximum passes of copying dirty keys before the cut-over, however many remain.
@@ -311,17 +316,18 @@ pub const MIGRATION_PASSES_MAX: usize = 8;
 /// Timeout of one migration step, and how long a slot migration retries before it fails.
 pub const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The most steps in a row that outlast [`MIGRATION_TIMEOUT`], as the copy of a large value may, and move no
-/// slot.
+/// How many consecutive steps of a migration may outlast [`MIGRATION_TIMEOUT`] without moving a slot, as
+/// the copy of a large value may. The migration fails if there are more.
 pub const MIGRATION_LONG_STEPS_MAX: usize = 5;
 
-/// A migration stages a value if it is larger than this many chunks.
+/// A migration stages a value (uploads it to the destination in pieces, before the command that stores it)
+/// if it is larger than this many chunks.
 pub const MIGRATION_STAGED_CHUNKS_MIN: usize = 4;
 
 /// How often a migration shows the destination that it is alive while it stages a value.
 pub const MIGRATION_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A large collection with less time to live than this gets its deadline only at the cut-over, in ms.
+/// A large collection whose TTL is shorter than this many ms gets its expiry time only at the cut-over.
 pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 
 /// Delay before a failed migration step is retried.
@@ -355,7 +361,8 @@ pub const BACKUP_THROTTLE_FACTOR: u32 = 3;
 /// checkpoint. It doubles with each failed attempt, because the links may be slow.
 pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 
-/// The limit of that time. It is well below the request timeout, so that the paused writes still succeed.
+/// The limit up to which the pause of a backup doubles. It is well below the request timeout, so that the
+/// paused writes still succeed.
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);

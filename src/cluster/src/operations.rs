@@ -216,8 +216,8 @@ impl Operations {
         }
     }
 
-    /// Creates an operation run by this process. Its id is prefixed with the run id, because timestamps
-    /// cannot reliably show whether an operation predates a restart.
+    /// Creates an operation that this process executes. Its id begins with the process's `run_id`, because
+    /// timestamps cannot reliably show whether an operation predates a restart.
     pub(crate) fn create(
         &self,
         kind: OperationKind,

@@ -1,4 +1,8 @@
 //! Enforces memory quotas, idle TTLs and rate limits on this node and its groups.
+//!
+//! A background task divides the memory among the local groups, and makes each group evict keys to stay
+//! within its share. The leader chooses the keys to evict, but followers serve reads too, so the task also
+//! reports the followers' reads to the leader.
 
 use std::sync::Arc;
 

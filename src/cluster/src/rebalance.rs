@@ -69,9 +69,10 @@ impl Balanced {
         })
     }
 
-    /// Returns whether nothing has changed locally and the next poll is not due yet. `nodes` assumes that
-    /// every node has free space. It therefore differs while a disk is full, so polling continues and that
-    /// node gets its share as soon as it has space.
+    /// Returns whether nothing has changed locally and the next poll is not due yet. The caller's `nodes`
+    /// assume that every node has free space, whereas the recorded ones reflect the reports. The two
+    /// therefore differ while a disk is full, so polling continues and that node gets replicas as soon as
+    /// it has space.
     fn is_current(&self, metadata: &ClusterMetadata, nodes: &BTreeMap<NodeId, PlacedNode>) -> bool {
         self.since.elapsed() < REBALANCE_IDLE_INTERVAL && *self.metadata == *metadata && self.nodes == *nodes
     }
@@ -205,7 +206,8 @@ impl Rebalancer {
         Ok(REBALANCE_INTERVAL)
     }
 
-    /// Returns a replaced node that every group's leader reports to be without a vote. A node that is up has
+    /// Returns a replaced node (one that has joined again under a new id) that can be removed now. Every
+    /// group's leader must report that it has no vote. It must also be down, because a node that is up has
     /// its data directory back. The node stays until the groups have all their replicas again, because
     /// operators wait for its removal before they replace the next disk.
     fn removable_node(&self, metadata: &ClusterMetadata, placement: &Placement) -> Option<NodeId> {
@@ -346,8 +348,9 @@ impl Rebalancer {
             groups.any(|voters| connectivity.is_impaired(node, voters))
         };
 
-        // While DNS caches have the old addresses of new pods, those pods cannot reach each other. If one of
-        // them led a group, the clients of the other would get errors.
+        // While DNS caches have the old addresses of new Kubernetes pods, those pods cannot reach each
+        // other. If one such pod led a group, the clients of another would get errors. So a new node gets
+        // no replicas until it accepts connections.
         let is_new_and_hidden = |node: NodeId| {
             node != self.storage.id
                 && !connectivity.accepts_connections(node)
@@ -355,7 +358,8 @@ impl Rebalancer {
         };
 
         let trust = |node: NodeId| match uptimes.get(&node) {
-            // Either its failure has not been detected yet, or it has its data directory back.
+            // A replaced node seems alive: either its failure has not been detected yet, or it has its data
+            // directory back.
             _ if metadata.replaced.contains(&node) && self.storage.is_alive(node) => NodeTrust::Suspect,
             _ if metadata.replaced.contains(&node) => NodeTrust::Replaced,
             _ if metadata.drained.contains(&node) => NodeTrust::Lost,
@@ -438,7 +442,8 @@ impl Rebalancer {
             set_replication_factor(&mut metadata, factor)?;
         }
 
-        // A node that settles during the query must not be missing from both the plan and this list.
+        // List the settling nodes before querying the placement. A node that settles during the query would
+        // otherwise be missing from both the plan and this list.
         let settling = self.settling(&metadata);
         let placement = self.placement(&metadata).await;
         let growth = self.growth_view(&metadata, &placement);
@@ -530,7 +535,8 @@ impl Rebalancer {
                 if drained && !metadata.drained.contains(&node) {
                     check_drain(metadata, node, &usable)?;
                 }
-                // Otherwise a drain for maintenance would remove the node as soon as it stops.
+                // A node that was marked as replaced is back, so clear that mark. Otherwise a drain for
+                // maintenance would remove the node as soon as it stops.
                 let is_back = (!drained || self.storage.is_alive(node)) && metadata.replaced.remove(&node);
                 let is_new =
                     if drained { metadata.drained.insert(node) } else { metadata.drained.remove(&node) };
@@ -683,14 +689,14 @@ fn check_drain(metadata: &ClusterMetadata, node: NodeId, usable: &BTreeSet<NodeI
     Ok(())
 }
 
-/// Returns whether an immediate retry would meet the same error. One that a change of leader causes would
-/// not: the operation is then refused for a moment, or its outcome is unknown.
+/// Returns whether an immediate retry would fail with the same error. That is not so after a change of
+/// leader, which refuses the operation only for a moment or leaves its outcome unknown.
 fn would_recur(error: &Error) -> bool {
     !is_transient(error) && error.outcome != Some(Outcome::Unknown)
 }
 
-/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. One whose
-/// node has stopped has no error.
+/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. An
+/// operation that failed because its node stopped has no `error`, and is left out.
 fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
     metadata.operations.iter().filter(move |operation| {
         let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();

@@ -201,7 +201,8 @@ impl Reconciler {
             }
         }
         let Some((change, reason)) = placed.next_change() else { return };
-        // The local copy of the metadata may predate an operator's change, which this one would then undo.
+        // Check the latest metadata: the local copy may predate an operator's change of the voters, which
+        // `change` would then undo.
         let Ok((latest, _)) = self.metadata.read().await else { return };
         if latest.manual_voters.get(&META_GROUP).copied() != placed.manual_voters {
             return;
@@ -211,7 +212,8 @@ impl Reconciler {
             VoteChange::Promote(node) => failures.attempt(what, meta.members().promote(node)).await,
             VoteChange::Demote(node) => failures.attempt(what, meta.members().demote(node)).await,
         };
-        // Replacing a voter takes two changes, and the group tolerates no failure between them.
+        // Start the next iteration at once. Replacing a voter takes two changes, and the group tolerates no
+        // failure between them.
         if is_changed {
             tracing::info!(?change, reason, "voters of the meta group changed");
             self.reconcile_soon.notify_one();

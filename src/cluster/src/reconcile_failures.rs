@@ -18,7 +18,8 @@ impl Failures {
         self.0.lock().push(format!("{what}: {error}"));
     }
 
-    /// Runs an idempotent step, which would hang without a quorum. Returns whether it has succeeded.
+    /// Runs an idempotent step with a timeout, because it would hang without a quorum. Records a failure,
+    /// and returns whether the step has succeeded.
     pub(crate) async fn attempt<T, E: Display>(
         &self,
         what: String,

@@ -138,8 +138,9 @@ impl Sentinel {
         })
     }
 
-    /// Returns the node that clients should use while the meta group has no quorum and a data group has one.
-    /// Nothing can be recorded then, so all nodes apply the same rule.
+    /// Returns the node that clients should use while the meta group has no quorum but a data group has
+    /// one. No new master can be recorded then, so all nodes apply the same rule: the recorded master if it
+    /// is up, or else the node with the lowest id that is.
     fn interim_master(&self, metadata: &ClusterMetadata) -> Option<NodeId> {
         let is_lost = !self.reaches_most_voters() || self.requests.router.is_down(META_GROUP);
         if !is_lost || !self.status.availability.serves_any_group() {
@@ -183,7 +184,8 @@ impl Sentinel {
             }
             sleep(SENTINEL_POLL).await;
         }
-        // Until a node has applied the change, it directs clients to the port that is about to close.
+        // Wait for the other nodes. Until a node has applied the change, it directs clients to this node's
+        // port, which is about to close.
         let applied = async {
             while self.is_reported_as_master().await {
                 sleep(SENTINEL_POLL).await;
@@ -273,7 +275,8 @@ impl Sentinel {
             if metadata.sentinel_epoch != seen.sentinel_epoch {
                 return Ok(MetadataChange::Keep(true));
             }
-            // The read may have waited for a partition to heal, which invalidates the evidence.
+            // Check again: reading the metadata may have waited for a partition to heal, after which the
+            // master may be fine.
             if !needs_successor(metadata) || !metadata.may_be_sentinel_master(successor) {
                 return Ok(MetadataChange::Keep(false));
             }
@@ -296,7 +299,8 @@ impl Sentinel {
         let mut states = self.query_states(candidates).await;
         states.retain(|(_, state)| !state.is_stopping && (state.is_ready || !is_usable));
         let best = states.iter().max_by_key(|(node, state)| {
-            // Clients may still resolve the name of a restarted node to its previous IP address.
+            // Prefer a node that has run for a while, because clients may still resolve the name of a
+            // restarted node to its previous IP address.
             let uptime = master.map(|_| state.uptime);
             (state.is_ready, !self.is_impaired(*node), uptime, *node == self.storage.id, Reverse(*node))
         });
@@ -326,8 +330,9 @@ impl Sentinel {
         self.has_resigned.load(Ordering::Acquire) || self.storage.is_draining()
     }
 
-    /// A suspect node is not down yet: a switch makes some clients drop their connections, which is worse
-    /// than a short pause.
+    /// Returns whether the failure detector considers a node down. A node that is only suspected does not
+    /// count: a change of the master makes some clients drop their connections, which is worse than a short
+    /// pause.
     fn is_down(&self, node: NodeId) -> bool {
         self.storage.transport.health(node).is_some_and(|health| health.state == PeerState::Down)
     }

@@ -1,7 +1,9 @@
 //! Compares what two nodes can do for clients (`docs/design/recovery.md`).
 //!
-//! A node is unready while a peer does better. The two comparisons here form one strict partial order, so
-//! they cannot make all nodes unready: some node has no better peer.
+//! A node reports that it is unready while a peer is better, so that load balancers send the clients there.
+//! A peer is better if it serves more groups (`groups_beyond`), or if it serves at least the same groups
+//! and is healthy while this node lags (`replaces_lagging`). The two comparisons form one strict partial
+//! order, so they cannot make all nodes unready: some node has no better peer.
 
 use std::collections::BTreeSet;
 
@@ -29,8 +31,8 @@ pub(crate) enum Condition {
 }
 
 impl ServiceLevel {
-    /// Returns the further groups that this node serves, if it can take the clients of a node that serves
-    /// `groups`. Otherwise the result is empty.
+    /// Returns the groups that this node serves in addition to `groups`, which another node serves. The
+    /// result is empty unless this node is able to serve and covers all of `groups`.
     pub(crate) fn groups_beyond(&self, groups: &BTreeSet<GroupId>) -> Vec<GroupId> {
         if self.condition == Condition::Unready || !self.groups.is_superset(groups) {
             return Vec::new();

@@ -32,9 +32,9 @@ pub type SettingChanges = BTreeMap<String, Option<String>>;
 /// Whether a memory limit below the minimum of the flag is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TinyMemory {
-    /// It is probably a size without its unit.
+    /// Refused, because such a value is probably a size whose unit was forgotten.
     Refused,
-    /// As in Redis, where tools set `maxmemory 1` to make the server full.
+    /// Accepted as in Redis, where tools set `maxmemory 1` to make the server full.
     Accepted,
 }
 
@@ -71,7 +71,8 @@ impl Settings {
         self.node.storage().configure(overrides);
         let config = self.node.config();
         self.node.client_memory().set_limit(config.client_bytes());
-        // Otherwise a threshold that `CONFIG SET` has chosen for this node stays.
+        // Set the threshold only if it has changed, so that a threshold which `CONFIG SET` has chosen for
+        // this node stays.
         if config.slow_log != before.slow_log {
             self.node
                 .slow_log()

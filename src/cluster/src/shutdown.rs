@@ -80,7 +80,7 @@ impl ClusterNode {
         self.control.operations.abort_all();
         self.detach_adapters();
 
-        // The transport drops its reference to the node before it waits for its tasks.
+        // One poll suffices: the transport drops its reference to the node before it waits for its tasks.
         self.storage().transport.shutdown().now_or_never();
     }
 }

@@ -1,10 +1,11 @@
 //! A node for a simulator: the real node, on a network and stores that the simulator provides.
 //!
 //! Each simulated node lives in its own tokio runtime, with the clock paused. All nodes share one thread. A
-//! node runs only while its world is entered ([`quorate_primitives::simulation::enter`]). Every call from
-//! outside must enter the node's world and its runtime too, because tokio's clock is the real one elsewhere.
-//! This is true even of calls that wait for nothing, such as the readiness check. Dropping the runtime kills
-//! the node. Only the small identity file in the data directory is real.
+//! node runs only while its *world*, which supplies its simulated clocks and random numbers, is entered
+//! ([`quorate_primitives::simulation::enter`]). Every call from outside must enter the node's world and its
+//! runtime too, because tokio's clock is the real one elsewhere. This is true even of calls that wait for
+//! nothing, such as the readiness check. Dropping the runtime kills the node. Only the small identity file
+//! in the data directory is real.
 
 use std::io;
 use std::net::SocketAddr;

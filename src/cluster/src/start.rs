@@ -176,7 +176,8 @@ impl ClusterNode {
             copy_check::check(&config, &mut identity, &transport, &me.peer).await
         };
         if let Err(refusal) = checks.await {
-            // After a reboot, a log that was left open would count as having lost its unsynced entries.
+            // Close the log cleanly. After a reboot, a log that was left open would count as having lost
+            // its unsynced entries.
             let log = deps.log.clone();
             if let Err(error) = blocking::run(move || log.close()).await? {
                 tracing::warn!(%error, "the log was not closed cleanly");
@@ -313,8 +314,8 @@ fn snapshot_limits(config: &Config) -> SnapshotLimits {
     let memory = config.memory_plan();
     let reserved_bytes = config.disk_plan().snapshot_reserve_bytes;
     SnapshotLimits {
-        // sled reuses the slots of rewritten leaves only after it is reopened, so they must fit into the
-        // reserve.
+        // sled reuses the disk space of rewritten leaves only after it is reopened. Limit the write cache
+        // so that this space fits into the reserved disk space.
         write_cache_bytes: memory.snapshot_write_bytes.min(2 * reserved_bytes) as usize,
         read_cache_bytes: memory.snapshot_read_bytes as usize,
         readers: memory.loading_threads,

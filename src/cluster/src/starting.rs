@@ -1,7 +1,8 @@
 //! A node that may still be starting.
 //!
 //! The HTTP listener is bound before the stores are opened, so it gets a [`Starting`], and later the node
-//! from [`Starting::node`].
+//! from [`Starting::node`]. Meanwhile the listener can report the progress, and can *hold* requests: they
+//! wait for the node instead of failing.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};

@@ -242,7 +242,7 @@ pub async fn free_addresses(count: usize) -> Vec<SocketAddr> {
     bound.iter().map(|listener| listener.local_addr().expect("it is bound")).collect()
 }
 
-/// Waits until `holds`.
+/// Waits until `holds` returns `true`.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + LONG;
     while !holds() {

@@ -26,17 +26,17 @@ pub(crate) struct CheckpointInfo {
     pub(crate) namespace_epoch: u64,
 }
 
-/// The cursor of a page: its start position and the last slot to include. It must not be repeated, because it
-/// advances the position in a large value.
+/// The cursor of a page: its start position and the last slot to include. A request must not be repeated,
+/// because each one advances the checkpoint's position within a large value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PageRequest {
     pub(crate) from: Position,
     pub(crate) last: Slot,
 }
 
-/// Returns the view whose pieces are the pages of a map. `hot` has the recently read keys, if they are
-/// tracked. `base_versions` has, for each slot range, the version up to which the base backup already
-/// contains the entries.
+/// Wraps a map in a frozen view from which the backup reads one page per request. `hot` has the recently
+/// read keys, if they are tracked. `base_versions` has, for each slot range, the version up to which the
+/// base backup already contains the entries.
 pub(super) fn view(
     group: GroupId,
     map: TtlMap,

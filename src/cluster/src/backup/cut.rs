@@ -1,5 +1,10 @@
 //! The consistent cut of a backup: an index in each group's log, and the transactions that had committed
 //! there.
+//!
+//! A backup must contain a cross-group transaction in all its groups or in none, although the groups apply
+//! it at different times. Each leader therefore reports its unfinished transactions while its log is paused
+//! (`PausedGroup`). From all these reports, the node that takes the backup determines which prepared
+//! transactions each group's checkpoint must include (`GroupCut`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +37,8 @@ pub(crate) struct PausedGroup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupCut {
     pub(super) index: u64,
-    /// After a majority has lost power, an index may be used again, but a version is not.
+    /// The version of the group's map at `index`. It is compared too, because an index may be used again
+    /// after a majority has lost power, whereas a version is not.
     pub(super) version: u64,
     /// Those of the group's prepared transactions that have committed.
     committed: BTreeSet<JsonTxnId>,
@@ -54,16 +60,17 @@ impl PausedGroup {
         paused
     }
 
-    /// A participant that has finished keeps its commit record for as long as another one has not.
+    /// Returns whether the group has prepared the transaction, or even committed it. A participant that has
+    /// committed keeps its commit record until all other participants have finished too.
     fn has_prepared(&self, id: JsonTxnId) -> bool {
         self.commit_records.contains(&id) || self.prepared.binary_search_by_key(&id, |(id, _)| *id).is_ok()
     }
 }
 
 impl GroupCut {
-    /// Returns the part of `group`, which is one of `all`. A transaction counts as committed if all its
-    /// participants have prepared; the caller checks the [`unconfirmed_commits`]. One without participants is
-    /// only a lock.
+    /// Returns the part of the cut for `group`, which must be in `all`. A transaction counts as committed
+    /// if all its participants have prepared; the caller checks the [`unconfirmed_commits`]. A transaction
+    /// without participants only locks keys, so it never counts as committed.
     pub(super) fn of(group: GroupId, all: &BTreeMap<GroupId, PausedGroup>) -> Self {
         let own = &all[&group];
         let mut committed = BTreeSet::new();

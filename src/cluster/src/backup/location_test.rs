@@ -1,7 +1,8 @@
 //! Tests a backup location on every node, because any node may become the leader that takes the backups.
 //!
-//! The node that receives the schedule writes a file. Every node then writes, lists and deletes a file of its
-//! own, and reads the first one, which shows that all of them use the same directory or bucket.
+//! The node that receives the schedule writes a file. Every node then writes, lists and deletes a file of
+//! its own. It also reads the first node's file, which shows that all nodes use the same directory or
+//! bucket.
 
 use quorate_api::error::{Error, Result};
 use quorate_node::errors::invalid_value;

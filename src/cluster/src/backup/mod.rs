@@ -2,9 +2,9 @@
 //!
 //! 1. **Pause.** Each group's leader pauses its log, and reports its index and its unfinished transactions.
 //! 2. **Checkpoint.** Each leader keeps a frozen view of its map, which is cheap because maps are
-//!    copy-on-write, and resumes. If no log has grown, all groups had these states at one moment between the
-//!    two steps. Otherwise both steps are repeated. This check alone guarantees consistency; the pause lets
-//!    it pass.
+//!    copy-on-write, and resumes. If no log has grown, all groups had these states at one moment between
+//!    the two steps. Otherwise both steps are repeated. This check alone guarantees consistency. The pause
+//!    only helps the check to pass while clients are writing.
 //! 3. **Read.** Pages are streamed in slot order, one group at a time.
 
 mod checkpoint;
@@ -206,7 +206,7 @@ impl Backups {
                 Err(error) => return Err(error.without_outcome()),
             }
 
-            // Writes run for at least as long as they were paused.
+            // Between two attempts, let writes run for at least as long as they were paused.
             let backoff = started.elapsed().clamp(ROUTE_PAUSE, pause);
             if Instant::now() + backoff >= deadline {
                 let detail = "backup timed out waiting for slow leaders, elections or slot migrations; retry";
@@ -253,8 +253,10 @@ impl Backups {
             Ok::<_, Error>(Some(((group, info), (group, view))))
         });
 
-        // Until a resolver has queried the participants, the coordinator can still abort. The queries wait
-        // for the end of the pause, so that they precede the deletion of the commit records.
+        // A transaction that all participants have prepared can still be aborted by its coordinator, until
+        // a resolver has queried the participants. So query each such transaction that the cut includes.
+        // The queries are sent now and wait for the end of the pause, so that they are applied before the
+        // commit records are deleted.
         let unconfirmed = cut::unconfirmed_commits(&paused);
         let mut queries = Vec::new();
         for (&id, participants) in &unconfirmed {
@@ -262,7 +264,7 @@ impl Backups {
             queries.push(self.requests.resolver.fetch_decision(id, participants));
         }
 
-        // All requests finish, so that every checkpoint is released if one fails.
+        // Wait for all requests even if one fails, so that every checkpoint that was taken is released.
         let (taken, decisions) = tokio::join!(join_all(requests), join_all(queries));
         let taken: Result<Option<Vec<_>>> = taken.into_iter().collect();
         let have_committed = decisions.iter().all(|decision| *decision == Some(true));
@@ -297,8 +299,8 @@ impl Backups {
         Ok(replica)
     }
 
-    /// Checkpoints a group that this node leads, and resumes its log. Returns `None` if it is no longer at
-    /// `cut`.
+    /// Checkpoints a group that this node leads, and resumes its log. Returns `None` if the group has
+    /// changed since it was paused at `cut`.
     pub(crate) async fn checkpoint_local(
         &self,
         group: GroupId,

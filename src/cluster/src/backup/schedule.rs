@@ -84,7 +84,7 @@ impl Backups {
             }
         };
 
-        // The cluster refuses a base that does not fit its data, and a full backup needs none.
+        // If the cluster refuses the base because it does not fit the data, take a full backup instead.
         let start = |base| self.start(base, Instant::now() + REQUEST_TIMEOUT_DEFAULT);
         let backup_stream = match start(since.map(|full| full.head)).await {
             Err(error) if error.kind == ErrorKind::Conflict => start(None).await,

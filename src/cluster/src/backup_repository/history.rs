@@ -23,9 +23,9 @@ pub struct UnknownOrder {
 }
 
 impl BackupHead {
-    /// Returns a value that grows from each backup of a cluster to the next. The version of a slot
-    /// decreases only if a data directory is rolled back. The times only order backups between which no key
-    /// has changed.
+    /// Returns a sort key that grows from each backup of a cluster to the next. Its first part is the sum
+    /// of the versions of all slots, which decreases only if a data directory is rolled back. The two times
+    /// only order backups between which no key has changed.
     fn position(&self) -> (u128, u64, u64) {
         let mut versions = 0;
         for slots in &self.versions {
@@ -45,7 +45,8 @@ impl BackupHead {
 pub(super) fn sort(backups: &mut [StoredBackup]) {
     backups.sort_by_key(|backup| backup.head.taken_ms);
 
-    // Each cluster keeps its indexes in the list, and its backups are reordered among them.
+    // The wall clock decides only which positions in the list belong to each cluster. Within those
+    // positions, sort the cluster's backups by their versions.
     let mut indexes: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for (index, backup) in backups.iter().enumerate() {
         indexes.entry(backup.head.cluster_id.clone()).or_default().push(index);
@@ -122,13 +123,15 @@ pub fn expired<'a>(
     let mut next_ms = None;
     for StoredBackup { head, .. } in own().rev() {
         // The cluster time jumps if the cluster starts with a wrong clock, which looks like a long outage.
-        // Neither may delete the history, so a long pause between two backups counts as one interval.
+        // Neither a jump nor an outage may make the older backups expire, so a long pause between two
+        // backups counts as one interval of the schedule.
         let pause_ms = next_ms.map_or(0, |next_ms: u64| next_ms.saturating_sub(head.cluster_time_ms));
         let is_regular = pause_ms <= schedule.every_ms.saturating_mul(BACKUP_OVERDUE_INTERVALS);
         let counted_ms = if is_regular { pause_ms } else { schedule.every_ms };
         age_ms += counted_ms;
 
-        // Any one pause may be such a jump, even a short one, so the age must suffice without the longest.
+        // Even a short pause may be such a jump, so a backup expires only if it is too old without the
+        // longest pause.
         longest_ms = longest_ms.max(counted_ms);
         if age_ms - longest_ms >= schedule.keep_ms {
             break;

@@ -117,9 +117,9 @@ impl OpenBackup {
 }
 
 impl BackupStorage {
-    /// Returns the full backup on which the next increment of a cluster can be based: the newest of `all`, if
-    /// it was taken at the cluster time `since_ms` or later. Reads all its checksums, because an increment is
-    /// useless without it.
+    /// Returns the full backup on which a cluster's next incremental backup can be based: its newest full
+    /// backup in `all`, if that was taken at the cluster time `since_ms` or later. Verifies all its
+    /// checksums, because an incremental backup is useless without an intact base.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.
@@ -129,7 +129,8 @@ impl BackupStorage {
         cluster_id: &str,
         since_ms: u64,
     ) -> BackupResult<Option<StoredBackup>> {
-        // A base from before a rollback has other values under the same versions.
+        // An unknown order indicates that a data directory was rolled back. A base from before the rollback
+        // has other values under the same versions, so it must not be used.
         if super::check_order(&all, cluster_id).is_err() {
             return Ok(None);
         }
@@ -217,7 +218,7 @@ impl BackupKeys {
         Ok(self.count)
     }
 
-    /// Takes the keys of one page of either backup. Returns `false` at the end.
+    /// Reads one page of either backup, and adds its keys to `found`. Returns `false` at the end.
     async fn read_next_page(&mut self) -> BackupResult<bool> {
         let Some(mut base) = self.base.take() else {
             return self.read_newer(&mut Unchanged::default()).await;

@@ -1,8 +1,9 @@
-//! Derives the state of all groups from the nodes' reports (`docs/design/recovery.md`).
+//! Derives the state of all groups from the nodes' reports (`docs/design/recovery.md`). The result of each
+//! pass over the reports is called a survey.
 //!
-//! The router learns the leaders and the outages from this. Readiness, `PING` and Sentinel learn whether this
-//! node can serve anything, and whether another node would do better. Placement learns which nodes respond
-//! but store no entries.
+//! The router learns from it which nodes lead the groups, and which groups are unavailable. Readiness,
+//! `PING` and Sentinel learn whether this node can serve anything, and whether another node could serve
+//! more. Placement learns which nodes respond but store no entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -120,8 +121,9 @@ impl Availability {
         self.latest.lock().has_peer_with_space
     }
 
-    /// Returns whether a node responds and stores entries. Its replica of the meta group decides: every node
-    /// has one, in the same log as its other replicas, which may lag for hours only because they are large.
+    /// Returns whether a node responds and stores entries. This is judged by its replica of the meta group,
+    /// which every node has and which shares the write-ahead log with the other replicas. A replica of a
+    /// data group is no evidence, because it may lag for hours only because it is large.
     pub(crate) fn is_working(&self, node: NodeId) -> bool {
         let lagging_for = self.latest.lock().lagging.get(&(META_GROUP, node)).copied();
         self.storage.is_alive(node) && lagging_for < Some(LAG_FAILED_AFTER)
@@ -131,8 +133,8 @@ impl Availability {
         self.latest.lock().failure_tolerance
     }
 
-    /// Background task that surveys the groups whenever something changes, and periodically, because the
-    /// leader of a local replica can also fall silent.
+    /// Background task that surveys the groups whenever something changes. It also runs periodically,
+    /// because no event announces that the leader of a local replica has fallen silent.
     pub(crate) async fn run(self: Arc<Self>, status: Arc<Status>) {
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut reports = self.storage.transport.watch_reports();
@@ -153,7 +155,7 @@ impl Availability {
             let groups = survey.served.clone();
             *self.latest.lock() = survey;
 
-            // The node's own checks read the new survey.
+            // Store the survey first, because the readiness checks behind `condition` read it.
             let service = ServiceLevel { groups, condition: status.condition() };
             if *self.reports.service.borrow() != service {
                 self.reports.service.send_replace(service);
@@ -168,8 +170,8 @@ impl Availability {
         }
     }
 
-    /// Makes the idle groups that this node leads test the nodes that lag in any group. Without a new entry,
-    /// a replica on a stuck disk would stay caught up.
+    /// Makes the idle groups that this node leads write an entry, to test the nodes that lag in any group.
+    /// Without a new entry, a replica on a stuck disk would still appear to be caught up.
     fn probe_lagging_nodes(&self, survey: &Survey) {
         let lasting = survey.lagging.iter().filter(|(_, duration)| **duration >= LAG_PROBED_AFTER);
         let suspects = lasting.map(|(&(_, node), _)| node).collect();
@@ -185,7 +187,8 @@ impl Availability {
         *admission.full_peers.lock() =
             peers.iter().filter_map(|(&node, report)| Some((node, report.disk_shortage?))).collect();
         admission.record_capacities(peers.iter().map(|(&node, report)| (node, report.capacity)));
-        // A replica that is still receiving its snapshot reports less than it will use.
+        // Sort so that each group keeps its largest reported size. A replica that is still receiving its
+        // snapshot reports less than it will use.
         let mut group_bytes: Vec<_> =
             peers.values().flat_map(|report| &report.group_bytes).copied().collect();
         group_bytes.sort_unstable();
@@ -251,9 +254,9 @@ impl Availability {
         survey
     }
 
-    /// Returns whether requests of any size succeed at a leader that this node can call. A narrow link passes
-    /// only small ones. It counts on the leader's way to its quorum too, so that no node seems better than
-    /// another if all links are narrow.
+    /// Returns whether requests of any size succeed at a leader that this node can call. A narrow link,
+    /// which passes only small messages, does not suffice. If this node is the leader, the same applies to
+    /// its links to a quorum, so that no node seems better than another if all links are narrow.
     fn can_serve_through(&self, leader: NodeId, led: &LedGroup) -> bool {
         let is_narrow = |node: NodeId| self.storage.transport.has_only_a_narrow_link_to(node);
         if led.lacks_quorum {
@@ -269,7 +272,8 @@ impl Availability {
 
     fn cache_leader(&self, group: GroupId, reports: &BTreeMap<NodeId, NodeReport>) {
         let leader = leader_of(group, reports).map(|(leader, _)| leader);
-        // A cached leader stays until it or its successor reports otherwise.
+        // Keep the cached leader until a report names another leader, or its own report shows that it no
+        // longer leads.
         if leader.is_some()
             || self.router.cached_leader(group).is_some_and(|known| reports.contains_key(&known))
         {
@@ -322,7 +326,8 @@ impl Survey {
         }
         for (group, outage) in &mut self.outages {
             let Some(before) = before.outages.get(group) else { continue };
-            // When a majority returns, requests wait for its election again.
+            // When a majority comes back, the outage counts from zero again, so that requests wait for the
+            // election.
             let has_returned = outage.is_majority_up && !before.is_majority_up;
             if !has_returned {
                 outage.duration = before.duration + elapsed;

@@ -140,7 +140,8 @@ impl ConsistencyChecks {
         let mut reports: BTreeMap<NodeId, (u64, Digests)> =
             replicas.iter().zip(reports).filter_map(|(&node, report)| Some((node, report?))).collect();
 
-        // If the command is in the log twice, a replica may have skipped the first.
+        // Compare only digests of the same index. If the command is in the log twice, a replica may have
+        // skipped the first copy.
         let index = reports.values().map(|(index, _)| *index).min();
         let index = index.ok_or_else(|| {
             Error::of_read(ErrorKind::Timeout, "no replica reported its digests").group(group)

@@ -2,9 +2,12 @@
 //! them.
 //!
 //! After each change, a node lists the facts that it knows, such as "node 2 is unreachable". A fact that
-//! begins or ends is an event. Many nodes know the same fact, so each has one reporter, which sends the event
-//! to all. Events are kept in memory, and a starting node copies them from its peers. They are therefore
-//! recorded even without a quorum, and lost when all nodes stop.
+//! begins or ends is an event. Many nodes know the same fact, so each fact has one reporting node, which
+//! sends the event to all nodes. A change of a *verdict*, which is the health state of a group or of the
+//! cluster (available, degraded or unavailable), is an event too.
+//!
+//! Events are kept in memory, and a starting node copies them from its peers. They are therefore recorded
+//! even without a quorum, and lost when all nodes stop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +42,8 @@ enum Reporter {
     /// The only node that knows the fact.
     ThisNode,
     Leader(GroupId),
-    /// The running node with the lowest id, except this one. It needs no quorum.
+    /// The running node with the lowest id, other than the given node, which the fact is about. Choosing it
+    /// needs no quorum.
     PeerOf(NodeId),
 }
 
@@ -116,7 +120,8 @@ impl Events {
         let mut changes = Changes::of(&self.storage, &self.metadata);
         let mut before: Option<Facts> = None;
         loop {
-            // No event announces the progress of a transfer or a repair.
+            // Poll more often during a transfer or a repair, because no notification announces their
+            // progress.
             let has_lagging = own.borrow().iter().flat_map(|own| &own.led).any(|led| !led.lagging.is_empty());
             let is_settled = before.is_some() && !has_lagging && self.storage.replicas.repairs().is_empty();
             tokio::select! {
@@ -178,8 +183,8 @@ impl Events {
         }
     }
 
-    /// Returns the event for a verdict, unless the last one about its subject says the same. That one may
-    /// come from an earlier reporter.
+    /// Returns the event for the health state of a group, or of the cluster if `group` is `None`. Returns
+    /// `None` if the last such event has the same state, even if another node reported it.
     fn new_verdict(&self, group: Option<GroupId>, state: HealthState, reason: &str) -> Option<Event> {
         let kept = self.kept.lock();
         let last = kept.iter().rfind(|event| event.health.is_some_and(|health| health.group == group));
@@ -189,7 +194,8 @@ impl Events {
         let subject = group.map_or("The cluster".to_owned(), |group| format!("Group {group}"));
         let verdict = format!("{subject} is {}", state.name());
         Some(Event {
-            // The clock of that reporter may be ahead.
+            // Keep the events in order even if the node that reported the last one has a clock that is
+            // ahead.
             at_ms: wall_ms().max(last.map_or(0, |last| last.at_ms + 1)),
             node: self.storage.id,
             kind: "health".to_owned(),

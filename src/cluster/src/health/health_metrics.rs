@@ -25,8 +25,8 @@ pub(super) fn groups(led: &[GroupView], scrape: &mut Scrape) {
     scrape.gauge("quorate_group_placed_manually", help).by("group", manual);
 }
 
-/// Reports the replicas that catch up with this node, and the slot migration among the operations that it
-/// runs.
+/// Reports the progress of the replicas that are catching up with a group led by this node, and of any slot
+/// migration among `operations`, which this node coordinates.
 pub(super) fn transfers<'a>(
     led: &[GroupView],
     operations: impl Iterator<Item = &'a Operation>,

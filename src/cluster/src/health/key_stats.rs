@@ -113,7 +113,8 @@ impl KeyReports {
             keys.truncate(limit);
             let Some(next) = step.next else { return true };
             from = next;
-            // A step on this node never waits, and would otherwise occupy the thread until the end.
+            // A request to this node itself completes without waiting, so the search would otherwise occupy
+            // the thread until its end.
             tokio::task::yield_now().await;
         }
         false

@@ -1,7 +1,7 @@
-//! One hour of metrics history for charts.
+//! One hour of metrics history for charts, divided into short periods.
 //!
-//! Each node records its own periods and copies those of its peers, so the past does not change when a node
-//! fails, restarts or leaves. The history is kept in memory only.
+//! Each node records its own periods and copies those of its peers, so the charts of the past do not change
+//! when a node fails, restarts or leaves. The history is kept in memory only.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,8 +84,9 @@ impl MetricsHistory {
         }
     }
 
-    /// Counts the keys of each replica, and those removed since `totals`, which it updates. The totals of a
-    /// replica that is behind jump when it catches up, so they are not used.
+    /// Counts the keys of each replica, and those evicted or expired since the previous call. `totals` has
+    /// that call's cumulative counts, and is updated. The counts of a replica that is behind jump when it
+    /// catches up, so they are not kept.
     fn count_keys(&self, totals: &mut BTreeMap<GroupId, [u64; 2]>) -> Vec<(GroupId, bool, KeyCounts)> {
         let before = std::mem::take(totals);
         let mut replicas = Vec::new();
@@ -103,7 +104,8 @@ impl MetricsHistory {
         replicas
     }
 
-    /// Queries one peer at a time, so that each period is transferred only once.
+    /// Copies the periods that this node lacks after each period ends. Queries one peer at a time, so that
+    /// each period is transferred only once.
     async fn copy_from_peers(&self) {
         loop {
             let at_ms = end_of_period().await;

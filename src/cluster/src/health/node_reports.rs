@@ -1,7 +1,8 @@
-//! What each node reports to all others: its resources, and the groups that it leads and serves.
+//! What each node reports to all others: its resources, and the groups that it leads and serves. Routing,
+//! readiness and rebalancing use these reports.
 //!
-//! A report travels in the transport's status messages, and only when it has changed. Safety never depends on
-//! it.
+//! A report travels in the transport's status messages, and only when it has changed. It may be stale, so
+//! safety never depends on it. The task that publishes the report also detects when the node is idle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::service_level::ServiceLevel;
 pub(crate) struct NodeReports {
     pub(crate) node: Node,
     pub(crate) loads: Arc<GroupLoads>,
-    /// What this node could do for clients at the last survey of the groups.
+    /// Which groups this node could serve, and how healthy it was, when `Availability` last checked.
     pub(crate) service: watch::Sender<ServiceLevel>,
     /// This node's last published report.
     pub(crate) published: watch::Sender<Option<NodeReport>>,

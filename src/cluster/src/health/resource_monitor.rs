@@ -94,8 +94,8 @@ impl NodeMonitor {
         }
     }
 
-    /// Returns whether a voter's links are impaired. Waits for a moment first, because those of a node that
-    /// has just started or joined have not been probed yet.
+    /// Returns whether a voter's links are broken or slow. Waits a moment for them to recover, because the
+    /// links of a node that has just started or joined have not been probed yet.
     async fn stays_impaired(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> bool {
         let deadline = Instant::now() + self.storage.transport.scaled(LINK_BROKEN_AFTER);
         while voters.contains(&node) && self.storage.transport.connectivity().is_impaired(node, voters) {
@@ -107,7 +107,7 @@ impl NodeMonitor {
         false
     }
 
-    /// Warns if the gaps in the heap lower the memory limit. Returns whether they do.
+    /// Warns if heap fragmentation lowers the memory limit. Returns whether it does.
     fn warn_of_gaps(&self) -> bool {
         let gap_bytes = self.storage.capacity().gap_bytes;
         if gap_bytes > 0 {

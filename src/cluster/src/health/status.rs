@@ -1,4 +1,8 @@
 //! Reports the state of this node and of the cluster: nodes, groups, readiness and topology.
+//!
+//! Readiness has two levels. `Status::serving` returns whether clients should use this node.
+//! `Status::ready` also requires that the node has received its replicas, so that a rolling update may
+//! restart the next node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -153,7 +157,7 @@ impl Status {
         scrape.encode()
     }
 
-    /// Adds what a replica does not know about its own group.
+    /// Adds the facts that a replica does not know about its own group, such as its placement mode.
     fn completed(&self, mut view: GroupView) -> GroupView {
         let group = view.summary.id;
         let is_manual =
@@ -186,7 +190,8 @@ impl Status {
             && self.storage.data_groups().any(|group| group.quotas().can_evict() || is_learner(&group))
     }
 
-    /// Returns how much of its share the fullest user's idempotency records take in any group on this node.
+    /// Returns the highest percentage of its budget for idempotency records that any user has reached in
+    /// any group on this node.
     fn idempotency_used_percent(&self) -> u64 {
         let budget = self.requests.writer.admission.idempotency_budget();
         let usages = self.storage.data_groups().map(|group| group.map().read().idempotency_usage(budget));
@@ -359,8 +364,10 @@ impl Status {
         ReadyView { ready, checks }
     }
 
-    /// Explains which replicas this node must still receive: those of its predecessor, which lost its disk,
-    /// or any that the groups lack when it joins. Until then a rolling update must not restart another node.
+    /// Explains which replicas this node must still receive, or returns `None` if there are none. These are
+    /// the replicas of its predecessor (an earlier node at the same address, which lost its disk), or any
+    /// that the groups lack when this node joins. Until it has them, a rolling update must not restart
+    /// another node.
     fn awaited_replicas(&self, metadata: &ClusterMetadata) -> Option<String> {
         let me = self.storage.id;
         let Some(own) = metadata.nodes.get(&me) else {
@@ -411,15 +418,17 @@ impl Status {
             .then(|| format!("waiting for the missing voters of {}{paused}", named("group", &lacking)))
     }
 
-    /// Returns once this node serves. The checks depend on that moment, which no client need observe.
+    /// Polls until this node serves for the first time. That sets `has_served`, on which later checks
+    /// depend, even if no client queries the node's readiness.
     pub(crate) async fn await_serving(self: Arc<Self>) {
         while !self.serving().ready {
             sleep(AVAILABILITY_CHECK_INTERVAL_MIN).await;
         }
     }
 
-    /// Returns whether the checks skip a group whose replica is closed or has no leader. The comparison with
-    /// the peers then decides whether clients gain anything by avoiding this node.
+    /// Returns whether the readiness checks skip a group whose replica is closed or has no leader. Such a
+    /// group makes this node unready only if a peer can serve it, because clients otherwise gain nothing by
+    /// avoiding this node.
     fn is_exempt_from_checks(&self, group: GroupId) -> bool {
         let router = &self.requests.router;
         match self.storage.replicas.get(group) {
@@ -457,8 +466,8 @@ impl Status {
         ReadyView { ready, checks }
     }
 
-    /// Summarizes this node's own checks for its peers. The result does not depend on their service levels,
-    /// so two nodes cannot make each other unready.
+    /// Summarizes this node's own readiness checks for its peers. The result does not depend on the
+    /// summaries of the peers, so two nodes cannot make each other unready.
     pub(crate) fn condition(&self) -> Condition {
         let awaits_replicas =
             self.metadata.get().is_none_or(|metadata| self.awaited_replicas(&metadata).is_some());

@@ -170,11 +170,12 @@ impl AddressDiscovery {
         }
     }
 
-    /// Drops the connections to removed nodes once they fall silent. Until then they can still learn of their
-    /// removal.
+    /// Drops the connections to removed nodes once they fall silent. The connections stay until then, so
+    /// that those nodes can learn of their removal.
     pub(crate) fn forget_removed(&self, metadata: &ClusterMetadata) {
         let transport = &self.storage.transport;
-        // A peer that has never responded counts as silent. Its address may belong to its successor now.
+        // A peer that has never responded counts as silent. Its address may now belong to the node that
+        // replaced it.
         let silent = |node: &&NodeId| {
             transport.health(**node).is_some()
                 && transport
@@ -215,7 +216,8 @@ impl AddressDiscovery {
         }
     }
 
-    /// Completes a move, so that later starts at this address skip the [copy check](super::copy_check).
+    /// Records the address that the cluster has accepted for this node, so that later starts at this
+    /// address skip the [copy check](super::copy_check).
     fn record_own_address(&self) {
         let address = OwnAddress::recorded(&self.me.peer);
         let mut file = self.storage.identity.lock();

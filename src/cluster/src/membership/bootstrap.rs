@@ -131,7 +131,8 @@ impl Bootstrap {
 
         let responses = join_all(seeds.iter().map(|seed| self.probe(seed, PROBE_TIMEOUT))).await;
         for (seed, response) in seeds.into_iter().zip(responses) {
-            // A seed that falls silent still belongs to its cluster, so only a response replaces that fact.
+            // A seed that falls silent still belongs to its cluster, so it stays in `admitting` until it
+            // responds differently.
             if response.is_ok() {
                 seen.admitting.remove(&seed);
             }
@@ -193,7 +194,8 @@ impl Bootstrap {
             return Ok(Some(format!("this node cannot take part: {objection}")));
         }
 
-        // All coordinators request the promises in the same order, so one of them gets all that it needs.
+        // All coordinators request the promises in the same order, so that competing coordinators cannot
+        // block each other: one of them gets all the promises that it needs.
         for other in nodes.iter().filter(|node| node.spec.id != self.storage.id) {
             let request = rpc::json(&PromiseRequest { coordinator: me.clone(), store: other.store.clone() });
             let NodeSpec { id, peer, .. } = &other.spec;
@@ -260,7 +262,8 @@ impl Bootstrap {
     }
 
     /// Returns the reason why this node cannot take part in a bootstrap of `coordinator`, if there is one.
-    /// The caller has locked `bootstrap_lock`, so that no promise is renewed while this one checks it.
+    /// The caller has locked `bootstrap_lock`, so that an earlier promise is not renewed while this
+    /// function checks whether it has ended.
     async fn objection_to(&self, coordinator: &Applicant) -> Objection {
         if let Some(cluster) = self.storage.cluster_id() {
             return Some(format!("it already belongs to cluster {cluster}"));
@@ -272,8 +275,9 @@ impl Bootstrap {
         let promised_to = self.storage.identity.lock().identity.promised_to.clone();
         let earlier = promised_to.filter(|earlier| earlier.store != coordinator.store)?;
 
-        // The requester of a promise waits for this probe, so the probe gets only a part of its timeout. A
-        // node with `--auto-id` at the address has replaced the coordinator.
+        // Probe the earlier coordinator: the promise has ended if that node has no cluster and is not
+        // coordinating, or if an empty node with `--auto-id` has replaced it at its address. The new
+        // coordinator waits for this probe, so the probe gets only a part of its timeout.
         if let Ok(ProbeResponse::Fresh { node, may_be_coordinating: false }) =
             self.probe(&earlier.peer, PROBE_TIMEOUT / 2).await
             && (node.spec.id == earlier.node || node.replaces)
@@ -560,7 +564,8 @@ impl Bootstrap {
             }
         }
 
-        // Seeds that are configured like this node bootstrap without an operator.
+        // With `--bootstrap-expect`, the seeds that were not listed could bootstrap a second cluster
+        // automatically. Require a majority, so that they cannot.
         if me.bootstrap_expect > 0 {
             let survey = self.probe_seeds(&mut SeenClusters::default()).await;
             let survey = survey.map_err(|error| conflict(error.to_string()))?;

@@ -1,9 +1,10 @@
 //! Keeps a copy of a data directory from joining the cluster of its original (`docs/design/membership.md`).
 //!
-//! A copy has the ids and the peer addresses of its original, so it looks like a node that has moved. A node
-//! that starts at another address than its recorded one therefore first searches for a running process with
-//! its id. If one responds, the data directory is marked as a copy until an operator removes the mark.
-//! A copy that escapes this search is found once both processes run ([`super::duplicated_nodes`]).
+//! A copy has the ids and the peer addresses of its original, so it looks like a node that has moved. A
+//! node that starts at another address than the one recorded in its data directory therefore first searches
+//! for a running process with its id. If such a process responds, the data directory is marked as a copy
+//! until an operator removes the mark. A copy that escapes this search is found once both processes run
+//! ([`super::duplicated_nodes`]).
 
 use std::collections::BTreeSet;
 
@@ -39,7 +40,8 @@ pub(crate) fn refuse_known_copy(config: &Config, identity: &NodeIdentity) -> any
     Err(CopyRefused { node: identity.node, original, data_dir: config.data_dir.display().to_string() }.into())
 }
 
-/// Lets the copies of this node find it. Call this before the stores load, which can take minutes.
+/// Makes this node respond to the search that a copy of it runs at startup. Call this before the stores
+/// load, which can take minutes.
 pub(crate) fn respond_to_copies(identity: &NodeIdentity, transport: &Transport) -> anyhow::Result<()> {
     if let Some(cluster) = &identity.cluster {
         transport.set_cluster(cluster.numeric_id()?);

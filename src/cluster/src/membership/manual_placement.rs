@@ -1,9 +1,11 @@
-//! Manual placement: the record that an operator has chosen a group's voters.
+//! Manual placement: the record that an operator has chosen a group's voters, so that the rebalancer leaves
+//! them alone. The record is the number of voters that the group should have.
 //!
-//! The record is in the cluster metadata and the voters are in the group's own log, so the two cannot change
-//! atomically. The record is therefore written first, with the lower of the old and the new number of voters.
-//! The rebalancer adds voters only below that number, and removes no working voter of such a group. Wherever
-//! the leader fails, the rebalancer neither undoes the change nor completes it with another node.
+//! The record is in the cluster metadata and the voters are in the group's own log, so the two cannot
+//! change atomically. The record is therefore written first, with the lower of the old and the new number
+//! of voters. The rebalancer adds voters only below that number, and removes no working voter of such a
+//! group. If the leader fails at any point of the change, the rebalancer thus neither undoes the change nor
+//! completes it with another node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -56,7 +58,7 @@ impl ManualChange {
 
     /// Records the result of the change. Returns whether the metadata has changed.
     pub(super) fn end(self, metadata: &mut ClusterMetadata, result: &Result<(), ChangeError>) -> bool {
-        // A later request wins, such as the return to automatic placement.
+        // Do not overwrite the effect of a later request, such as the return to automatic placement.
         if metadata.manual_voters.get(&self.group) != Some(&self.during) {
             return false;
         }

@@ -203,8 +203,9 @@ impl Membership {
         Ok(operation)
     }
 
-    /// Waits until another node leads the group, or until a quorum confirms this one. A leader also refuses a
-    /// change while its voters respond late, and then it usually stays in office.
+    /// Waits until another node leads the group, or until a quorum confirms that this node still does. The
+    /// second case is needed because a leader also refuses a change while its voters respond late, and then
+    /// usually remains the leader.
     async fn await_leader(&self, replica: &Group) {
         let confirmed = async {
             loop {
@@ -530,7 +531,7 @@ impl Membership {
     ) -> Result<()> {
         let request = AdminRequest::Change { group, change, origin };
         let mut operation: Operation = self.admin.query_leader(group, &request).await?;
-        // The operation fails when its progress or its leader stops.
+        // This loop ends, because the operation fails if it makes no progress or its leader stops.
         while operation.state == OperationState::Running {
             operation = self.operations.wait(&operation.id, Instant::now() + CHANGE_RETRY_MAX).await?;
         }
@@ -612,8 +613,8 @@ fn check_addition(metadata: &ClusterMetadata, group: GroupId, change: GroupChang
     Ok(())
 }
 
-/// Returns a group's actual replicas if the metadata differs. Unlisted learners are still catching up, and
-/// are left out.
+/// Returns a group's actual replicas if the metadata lists other ones. A learner that the metadata does not
+/// list is still catching up, and is left out.
 fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeId>> {
     let named = metadata.groups.get(&group.id())?;
     let mut replicas = group.status().voters();
@@ -623,9 +624,9 @@ fn corrected(metadata: &ClusterMetadata, group: &Group) -> Option<BTreeSet<NodeI
     (*named != replicas).then_some(replicas)
 }
 
-/// Returns a learner that the metadata does not list and that nothing is adding. It stays for
-/// [`OPERATION_ABANDONED`] after the last operation on it, so that a repeated addition need not send the data
-/// again.
+/// Returns a learner that the metadata does not list and that no operation is adding. A learner is kept for
+/// [`OPERATION_ABANDONED`] after the last operation on it, so that a repeated addition need not send the
+/// data again.
 fn abandoned_learner(metadata: &ClusterMetadata, group: &Group) -> Option<NodeId> {
     let named = metadata.groups.get(&group.id()).filter(|_| !metadata.is_adding_replica(group.id()))?;
     let is_recent = |operation: &Operation| {

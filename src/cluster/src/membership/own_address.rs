@@ -35,8 +35,8 @@ pub(crate) fn announced(config: &Config, advertised: Option<&str>, bound: Socket
     SocketAddr::new(ip, bound.port()).to_string()
 }
 
-/// Names a process by its announced peer address. A copy may have the same one, so the name includes the
-/// listen address if that differs.
+/// Names a process by its announced peer address. A process that runs on a copy of the data directory may
+/// announce the same address, so the name includes the listen address if that differs.
 pub(crate) fn describe_process(announced: &str, bound: SocketAddr) -> String {
     if bound.ip().is_unspecified() || bound.to_string() == announced {
         return announced.to_owned();

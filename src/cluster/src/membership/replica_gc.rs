@@ -69,8 +69,9 @@ impl ReplicaGc {
         }
     }
 
-    /// Clears the diverged replicas whose entries were lost in a recorded power loss, which their replication
-    /// mode allows. The leader then rebuilds them. All others keep their files until an operator decides.
+    /// Clears the diverged replicas (those with committed entries that their group has lost), if a recorded
+    /// power loss explains the loss and the replication mode of the entries allows it. The leader then
+    /// rebuilds these replicas. All other diverged replicas keep their files until an operator decides.
     pub(crate) async fn clear_after_power_loss(&self) {
         for (group, divergence) in self.storage.replicas.diverged() {
             if divergence.has_synced_entry || !self.has_skipped_past(group, divergence.version).await {
@@ -85,8 +86,8 @@ impl ReplicaGc {
         }
     }
 
-    /// Returns whether a group has skipped versions since `version`. That is the record of a majority's power
-    /// loss.
+    /// Returns whether a group has skipped a range of key versions since `version`. A group does so after a
+    /// majority has lost power, so the skip is the evidence of that power loss.
     async fn has_skipped_past(&self, group: GroupId, version: u64) -> bool {
         let query: GroupQuery = GroupQuery::Keys(Vec::new());
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
@@ -137,7 +138,8 @@ impl ReplicaGc {
     }
 
     async fn stop_removed_node(&self) {
-        // A deposed leader may not know a new node, so only a leader with a quorum can cost it its data.
+        // A deposed leader may not know a new node, and would wrongly report it as removed. A recorded
+        // removal leads to the loss of the node's data, so only a leader with a quorum may confirm it.
         let is_recorded = self.storage.identity.lock().identity.is_removed;
         let is_certain = is_recorded || self.is_excluded(META_GROUP).await;
         if is_certain && let Err(error) = self.storage.identity.lock().set_removed() {

@@ -1,7 +1,8 @@
-//! What an empty node learns from its seeds, and whether it may bootstrap a cluster with them. Pure.
+//! What an empty node learns from its seeds, and whether it may bootstrap a cluster with them. This module
+//! does no I/O: `bootstrap.rs` sends the probes, and records the responses in a `SeedSurvey`.
 //!
-//! The initial nodes of a cluster include more than half of the seeds. Any two such sets share a node, and a
-//! node takes part in only one bootstrap, so nodes with the same seeds form at most one cluster.
+//! The initial nodes of a cluster include more than half of the seeds. Any two such sets share a node, and
+//! a node takes part in only one bootstrap, so nodes with the same seeds form at most one cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +54,8 @@ pub(crate) struct SeedSurvey {
     candidates: BTreeMap<NodeId, Applicant>,
     /// The data directories of the seeds that have responded as empty nodes.
     empty_seeds: BTreeSet<String>,
-    /// The number of the other seeds. Nothing shows that two of them are one node, so each counts.
+    /// The number of seeds that have not responded or belong to a cluster. Two of them could be names of
+    /// the same node, but that cannot be known, so each counts.
     other_seeds: usize,
     /// Each seed that cannot be an initial node, with the reason.
     missing: Vec<String>,
@@ -98,7 +100,8 @@ impl SeedSurvey {
             other.spec.peer
         );
 
-        // A node that only joins would join this node's cluster, so it may as well be an initial node.
+        // A node without `--bootstrap-expect` only joins clusters. It would join this node's cluster
+        // anyway, so it may as well be an initial node.
         let (ours, theirs) = (self.me.bootstrap_expect, other.bootstrap_expect);
         if ours == 0 {
             self.missing.push(format!("{seed} (not part of a cluster either)"));
@@ -116,8 +119,8 @@ impl SeedSurvey {
             return None;
         }
 
-        // If the expected number suffices, the layout of the groups does not depend on which other nodes
-        // happen to have started.
+        // Use only the expected number of nodes if they are a majority of the seeds. The layout of the
+        // groups then does not depend on which other nodes happen to have started.
         let expected: Vec<Applicant> = self.expecting().take(self.me.bootstrap_expect).cloned().collect();
         if self.lacks_majority(expected.iter()).is_none() {
             return Some(expected);

@@ -27,13 +27,13 @@ use crate::membership::is_transient;
 use crate::placement::{NodeTrust, PlacedGroup, PlacedNode, Placement};
 
 impl Migration {
-    /// Starts adding groups and migrating a share of the slots to each. The rebalancer then adds none, until
-    /// it is told to.
+    /// Starts adding groups and migrating an equal share of the slots to each. From then on, the rebalancer
+    /// adds no groups of its own until an operator enables that again.
     ///
     /// # Errors
     /// `invalid-value` if `count` is 0 or too large, or `operation-running` if a slot migration is in
-    /// progress. Neither is applied. Also fails if the meta group cannot record the operation, possibly with
-    /// an unknown outcome. Later failures are recorded in the operation.
+    /// progress. Neither is applied. Also fails if the meta group cannot record the operation, possibly
+    /// with an unknown outcome. Later failures are recorded in the operation.
     pub async fn add_groups(self: &Arc<Self>, count: u32) -> Result<Operation> {
         if !(1..=GROUPS_ADDED_MAX).contains(&count) {
             let detail = format!("the number of groups to add must be between 1 and {GROUPS_ADDED_MAX}");
@@ -180,7 +180,8 @@ impl Migration {
         };
         for &group in metadata.groups.keys().filter(|group| is_new(metadata, **group)) {
             let initialized = async {
-                // After a restart, the local copy may be from before the group moved to other nodes.
+                // Check the latest metadata too. After a restart, the local copy may date from before the
+                // group moved to other nodes.
                 if !is_new(&self.metadata.read_for_update().await?, group) {
                     return Ok(());
                 }
@@ -197,8 +198,8 @@ impl Migration {
         }
     }
 
-    /// Starts removing a group. Its slots migrate to the remaining groups. The rebalancer then adds none,
-    /// until it is told to.
+    /// Starts removing a group. Its slots migrate to the remaining groups. From then on, the rebalancer
+    /// adds no groups until an operator enables that again.
     ///
     /// # Errors
     /// `unknown-group`, `conflict` if no other group owns slots, or `operation-running` if a slot migration
@@ -258,7 +259,7 @@ impl Migration {
         Ok(operation)
     }
 
-    /// Spreads all slots over the `owners` other than `group`, and removes it.
+    /// Spreads all slots over the `owners` other than `group`, and then removes `group`.
     async fn empty_and_close(
         &self,
         operation: &Operation,

@@ -1,8 +1,12 @@
-//! The source side of an online slot migration: copies slots to another group while clients keep using them.
+//! One step of an online slot migration: copies some slots to another group while clients keep using them.
+//! It runs on the leader of the source group.
 //!
-//! The source copies a frozen view and then the keys changed since, in several passes. Clients wait only
-//! during the cut-over: from when the source stops serving the slots until the destination has the last
-//! changes.
+//! The source copies a frozen view of its map, and then, in several passes, the keys that have changed
+//! since (the dirty keys). Clients wait only during the cut-over: from when the source stops serving the
+//! slots until the destination has the last changes.
+//!
+//! The step is a transaction of the two groups, which the destination decides by applying `AcquireSlots`.
+//! Expiry times are converted to the destination's clock, because each group has its own.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,7 +56,8 @@ type UnreadKeys = Option<Position>;
 /// The encoded keys of one read, and the keys that were left out because their values are large.
 type ReadKeys = (Vec<Batch>, Vec<Key>);
 
-/// The destination group of a migration in progress. Nothing is decided until the commit is sent to it.
+/// The destination group of a migration in progress. The migration can still be aborted until `commit`
+/// sends `AcquireSlots` to this group.
 struct Destination<'a> {
     copier: &'a SlotCopier,
     group: GroupId,
@@ -111,10 +116,10 @@ impl<'a> CopyThrottle<'a> {
     }
 
     /// Pauses to leave the disk to other writes. No chunk may be in flight, or the next batch would end
-    /// immediately and miss them.
+    /// immediately and miss those writes.
     ///
-    /// A copy that was undisturbed only reduces its concurrency the first time, since the writes may have
-    /// been the cluster's own few entries.
+    /// If the copy has seen no other writes so far, it only reduces its concurrency and does not pause yet,
+    /// since the writes may have been the cluster's own few entries.
     async fn pause(&mut self) {
         if !self.was_undisturbed {
             let pause =
@@ -277,8 +282,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks of large
-    /// values.
+    /// Sends keys before the cut-over, at the source's time `now_ms`. Returns the number of chunks that the
+    /// large values among them needed.
     async fn copy(&mut self, keys: Vec<CopiedKey>, now_ms: u64) -> Result<u64> {
         let (large, keys): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_large);
         self.sent.forget(&keys);
@@ -309,7 +314,8 @@ impl<'a> Destination<'a> {
         Ok(total)
     }
 
-    /// Stages a value and gives it to its key. Returns the number of chunks and the destination's group time.
+    /// Uploads a large value in chunks (stages it), and then sends its key with a reference to the upload.
+    /// Returns the number of chunks and the destination's group time.
     async fn send_large(&self, mut copied: CopiedKey, now_ms: Option<u64>) -> Result<(u64, u64)> {
         let Some(entry) = &mut copied.entry else { return Ok((0, self.time_ms)) };
         // The expiry times of a hash's fields travel in its chunks.
@@ -372,7 +378,7 @@ impl<'a> Destination<'a> {
     }
 
     /// Returns the next chunks and the position after them, or `None` at the end. Reads and encodes on a
-    /// blocking thread, because this one serves clients and would limit the copy's speed.
+    /// blocking thread, because the current thread serves clients and would limit the copy's speed.
     async fn read(
         &self,
         followed: &MigrationSource,
@@ -407,15 +413,16 @@ impl<'a> Destination<'a> {
     ) -> Result<MigratedSlots> {
         let started_ms = self.time_ms;
         let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
-        // Otherwise the source would abort a cut-over that takes a few more round trips.
+        // Mark the migration as active while large values are sent. Otherwise the source would abort the
+        // cut-over, which now takes a few more round trips.
         let _active = (!large.is_empty()).then(|| self.copier.requests.resolver.active.begin(self.id));
         self.copy_large(&large, None).await?;
 
         let mut chunks = split_into_chunks(changed, MIGRATION_CHUNK_BYTES, self.ahead_ms);
         let keys = chunks.pop().unwrap_or_default();
         let ReleasedSlots { slots, epoch, version, expired_requests_until_ms, removed, invalidated } = given;
-        // The source aborts a cut-over that takes too long, so its duration must not grow with the number of
-        // batches.
+        // Send all batches concurrently. The source aborts a cut-over that takes too long, so its duration
+        // must not grow with the number of batches.
         let mut batches: Vec<Batch> = chunks.into_iter().map(|keys| encoded(self.id, keys)).collect();
         batches
             .extend(invalidated.into_iter().map(|known| Batch::new(&[Command::ImportInvalidations(known)])));
@@ -477,8 +484,8 @@ async fn release_slots(followed: &MigrationSource, to: GroupId, id: TxnId) -> Re
         match reply {
             Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => {
                 sleep(ROUTE_PAUSE).await;
-                // Pipelines can keep a busy key locked without a gap. A latch holds back the next
-                // transaction.
+                // Pipelined transactions can keep a busy key locked all the time. Take a latch, a claim on
+                // the keys in the leader's memory, which makes the next transaction wait.
                 let keys = replica.map().read().txns().locked_keys_in(followed.slots());
                 let latched = timeout_at(deadline, replica.latches().acquire(random::bits64(), &keys)).await;
                 latch = latched.ok().and_then(|ticket| ticket.ok());

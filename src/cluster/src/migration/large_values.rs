@@ -1,7 +1,9 @@
-//! The large values of a slot migration, which are staged in chunks instead of being sent with their keys.
+//! The large values of a slot migration. They are *staged*, which means uploaded to the destination in
+//! chunks, instead of being sent with their keys.
 //!
-//! The source keeps a copy-on-write clone of each collection that it has sent, and sends only the changes
-//! when the key is dirty. A string is sent again as a whole.
+//! The source keeps a copy-on-write clone of each large collection that it has sent. If a client changes
+//! the collection during the migration, only the differences from the clone are sent. A changed string is
+//! sent again as a whole.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +31,7 @@ struct SentCollection {
     /// The ID of the frozen view with the clone.
     view: u64,
     version: u64,
-    /// Whether the destination has the key without its deadline.
+    /// Whether the destination has the key without its expiry time.
     lacks_expiry_time: bool,
 }
 
@@ -54,9 +56,9 @@ impl SentCollections {
 
     /// Returns the chunks that give the destination this value, and assumes that they arrive.
     ///
-    /// `now_ms` is the source's time, or `None` in the cut-over. Before that, a near expiry time is removed
-    /// from the entry. Otherwise a collection whose TTL is renewed all the time could expire at the
-    /// destination in every pass.
+    /// `now_ms` is the source's time, or `None` in the cut-over. Before the cut-over, an expiry time that
+    /// is near is removed from a collection's entry. Otherwise a collection whose TTL is renewed all the
+    /// time could expire at the destination in every pass of the copy.
     pub(super) fn send(
         &self,
         key: &Key,
@@ -74,7 +76,8 @@ impl SentCollections {
             let view = FrozenViews::new_id();
             let version = entry.version;
             let data = Frozen::Value { key: key.clone(), version, value: value.clone() };
-            // Such a view has no pieces, and is never refused.
+            // The view only keeps the clone, so it needs no function that encodes pieces. Inserting such a
+            // view never fails.
             let clone = FrozenView::new(Purpose::Migration, self.source, data, |_, _| Ok(Bytes::new()));
             let _ = self.storage.views.insert(view, clone);
             self.sent.lock().insert(key.clone(), SentCollection { view, version, lacks_expiry_time });
@@ -87,7 +90,7 @@ impl SentCollections {
         (StageStart::Value { bytes: value.stored_bytes() as u64 }, ValueWriter::new(value, chunk_bytes()))
     }
 
-    /// Forgets the keys that are replaced with these small values or removals.
+    /// Drops the clones of `keys`, which are now sent as small values or as removals.
     pub(super) fn forget(&self, keys: &[CopiedKey]) {
         let mut sent = self.sent.lock();
         for copied in keys {
@@ -97,7 +100,8 @@ impl SentCollections {
         }
     }
 
-    /// Returns the keys that the cut-over must send in addition to `changed`, which is sorted by key.
+    /// Returns the keys that were sent without their expiry times, so that the cut-over must send them
+    /// again. Omits those in `changed`, which is sorted by key.
     pub(super) fn lacking_expiry_times(&self, changed: &[CopiedKey]) -> Vec<Key> {
         let is_changed = |key: &Key| changed.binary_search_by(|copied| copied.key.cmp(key)).is_ok();
         let sent = self.sent.lock();

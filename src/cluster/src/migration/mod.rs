@@ -1,8 +1,8 @@
-//! Drives slot migrations and keeps the slot table up to date. A migration proceeds in steps, each of which
-//! leaves the cluster consistent.
+//! Drives slot migrations and keeps the slot table up to date. A migration proceeds in steps. Each step
+//! moves some slots from one group to another (see `copy`), and leaves the cluster consistent.
 //!
-//! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader updates
-//! the table after each step. If it fails to, the destination's leader does.
+//! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader
+//! updates the table after each step. If it fails to, the destination's leader does.
 
 mod add_remove_groups;
 pub(crate) mod copy;
@@ -135,7 +135,7 @@ impl Migration {
             let Some(SlotMove { from, to, slots }) = table.next_move(&target) else { return Ok(()) };
 
             let left = table.distance(&target) as u32;
-            // A long step may have succeeded after its call timed out.
+            // Fewer slots are left, so a long step has succeeded, even if its call timed out.
             if left < left_before {
                 long_steps = 0;
             }
@@ -169,7 +169,8 @@ impl Migration {
                 Err(error) => Err(error),
             };
 
-            // A step that copies a large value continues for as long as it makes progress.
+            // A step that copies a large value continues for as long as it makes progress, even after the
+            // call has timed out. So restart the migration's timeout.
             let is_running = result.as_ref().is_err_and(|error| error.kind == ErrorKind::OperationRunning);
             let is_long = Instant::now() >= deadline;
             long_steps += usize::from(is_long);

@@ -1,8 +1,8 @@
-//! The number of data groups: the fewest with which all nodes have the same number of replicas. With more
-//! groups, fewer requests share a log entry or a message.
+//! Chooses the number of data groups: the fewest with which all nodes have the same number of replicas.
+//! Fewer groups are faster, because more requests share a log entry or a message.
 //!
-//! Groups are added only when the cluster has more nodes than it was sized for, and are never removed. So
-//! losing, removing or replacing a node changes nothing, and the number cannot flap.
+//! Groups are added only when the cluster has more nodes than it was sized for, and are never removed
+//! automatically. So losing, removing or replacing a node changes nothing, and the number cannot flap.
 
 use super::Placement;
 use crate::limits::JOIN_WINDOW_MS;
@@ -32,7 +32,8 @@ impl Placement {
             // A single additional node may be replacing one that is about to leave.
             replace_after_ms
         } else if nodes.is_multiple_of(self.replication_factor) {
-            // No larger cluster needs fewer groups, so further nodes cannot make this step a mistake.
+            // This size needs fewer groups than any larger one, so there is no reason to wait for further
+            // nodes.
             0
         } else {
             JOIN_WINDOW_MS

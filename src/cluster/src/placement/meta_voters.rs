@@ -10,7 +10,8 @@ use quorate_primitives::NodeId;
 use super::{NodeTrust, PlacedNode, REJOINED};
 use crate::limits::META_VOTERS_TARGET;
 
-/// Minimum number of zones for spreading voters. With fewer, one always has at least half the votes.
+/// The minimum number of zones over which voters are spread. With fewer zones, one of them always has at
+/// least half the votes.
 const ZONES_MIN: usize = 3;
 
 const TOO_FEW_VOTERS: &str = "too few voters are on nodes that are not lost or draining";
@@ -46,7 +47,8 @@ impl MetaGroup {
             if let Some(node) = self.best_candidate(&staying) {
                 return Some((VoteChange::Promote(node), TOO_FEW_VOTERS));
             }
-            // A lost voter only raises the quorum, unless it is one of the minimum number of voters.
+            // No learner can be promoted. A lost voter only raises the quorum, so it is demoted below,
+            // unless the group would then have fewer than the minimum number of voters.
             if staying.len() < self.nodes.len().min(META_VOTERS_TARGET) {
                 return None;
             }
@@ -80,8 +82,9 @@ impl MetaGroup {
         to.insert(node);
     }
 
-    /// Every key depends on the metadata, so this group must outlast the data groups. As CockroachDB's system
-    /// ranges do, it has five voters once there are five nodes.
+    /// Returns the number of voters that the meta group should have. Every key depends on the metadata, so
+    /// this group must survive at least the failures that the data groups survive. Like CockroachDB's
+    /// system ranges, it has five voters once there are five nodes.
     fn voters_target(&self) -> usize {
         let hosts = self.nodes.values().filter(|node| !node.trust.is_lost()).count();
         let least = if hosts >= META_VOTERS_MAX { META_VOTERS_MAX } else { META_VOTERS_TARGET };

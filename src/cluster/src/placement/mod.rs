@@ -89,7 +89,7 @@ pub(crate) struct PlacedGroup {
 /// The measured load of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct GroupLoad {
-    /// The reads and writes of a period of the node's history.
+    /// The number of reads and writes in the last period of the metrics history.
     pub(crate) operations: u64,
     pub(crate) bytes: u64,
 }
@@ -184,8 +184,8 @@ impl Placement {
         self.is_stable(node) && replicas.count() < REPLICAS_MAX
     }
 
-    /// Returns what each group adds to a node that holds it: [`BASE_WEIGHT`] and its size, compared with the
-    /// average.
+    /// Returns the load that each group adds to a node: [`BASE_WEIGHT`], plus a part for its `size`
+    /// relative to the average.
     fn weights(&self, size: fn(&GroupLoad) -> u64, average_min: u64) -> BTreeMap<GroupId, u64> {
         let sum: u64 = self.groups.values().map(|group| size(&group.load)).sum();
         let average = (sum / self.groups.len().max(1) as u64).max(average_min);
@@ -207,8 +207,8 @@ impl Placement {
         self.weights(|load| load.bytes, LARGE_BYTES)
     }
 
-    /// Returns how many pairs of these nodes share a zone. Unlike the number of zones, it prefers 2, 2 and 1
-    /// replicas to 3, 1 and 1, which a single zone failure stops.
+    /// Returns how many pairs of these nodes share a zone; fewer are better. Counting zones would not do:
+    /// five replicas spread as 2, 2 and 1 survive the failure of any zone, but 3, 1 and 1 do not.
     fn zone_sharing(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
         let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
         let mut pairs = 0;
@@ -243,8 +243,8 @@ impl Placement {
         Some(Advice { kind: MoveKind::AddReplica, node: self.best_new(&group.voters, &working)?, reason })
     }
 
-    /// Returns the node that should get a replica: one in a zone with the fewest `working` replicas,
-    /// and of these the one that holds least.
+    /// Returns the node that should get a replica: the least loaded node in a zone with the fewest
+    /// `working` replicas.
     fn best_new(&self, voters: &BTreeSet<NodeId>, working: &BTreeSet<NodeId>) -> Option<NodeId> {
         let free = self
             .nodes
@@ -338,9 +338,9 @@ impl Placement {
         })
     }
 
-    /// Sentinel clients send everything to the master, which need not forward if it leads the only group. The
-    /// leadership moves instead of the master, because clients drop their connections when the master
-    /// changes.
+    /// Moves the leadership of a cluster's only group to the Sentinel master, the node to which Sentinel
+    /// clients send everything. The master then need not forward their requests. The leadership moves
+    /// instead of the master's role, because clients drop their connections when the master changes.
     fn lead_from_sentinel_master(&self, group: &PlacedGroup) -> Option<Advice> {
         let master = self.sentinel_master?;
         let should_lead = group.leader? != master && group.voters.contains(&master) && self.is_stable(master);
@@ -411,8 +411,8 @@ struct LeaderTransfer {
     to: NodeId,
 }
 
-/// Returns a transfer that gains nothing directly but lets a busy node transfer a leadership next, and that
-/// busy node. This lets load reach a node that shares no group with it.
+/// Returns a transfer that gains nothing directly, but frees a node to take a leadership from a busy node
+/// next. Also returns that busy node. This lets load reach a node that shares no group with the busy node.
 fn enabling_transfer(
     transfers: &[LeaderTransfer],
     leads: impl Fn(NodeId) -> u64,
@@ -448,7 +448,8 @@ fn format_load(weights: u64) -> String {
     format!("{:.1}", weights as f64 / BASE_WEIGHT as f64)
 }
 
-/// Returns how equal two nodes are after that: the larger, the better.
+/// Returns how equally two nodes are loaded after a group of this weight has moved from one to the other:
+/// the larger, the better.
 fn evenness(from: u64, to: u64, weight: u64) -> Reverse<u64> {
     Reverse((from - weight).abs_diff(to + weight))
 }
@@ -480,7 +481,8 @@ impl Uptime {
         self.is_up
     }
 
-    /// A node that went down often has to stay up for longer.
+    /// Returns whether the node has been up long enough to get replicas. A node that went down often has to
+    /// stay up for longer.
     pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
         let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);

@@ -41,7 +41,8 @@ impl OfflineNode {
         let mut file = IdentityFile::open(&self.data_dir, node)?;
 
         if self.cluster_id() != plan.cluster_id {
-            // The id changes first, so that no lost node can ever reach a replica with the new members.
+            // The cluster id changes first, so that no lost node, which still has the old id, can ever
+            // reach a replica with the new members.
             let cluster = ClusterMembership {
                 cluster_id: plan.cluster_id.clone(),
                 bootstrap: None,

@@ -1,8 +1,9 @@
-//! Finishes a recovery once the survivors run again.
+//! Finishes the recovery from a lost quorum, once the surviving nodes run again under a new cluster id.
 //!
-//! A node ignores metadata with an earlier cluster id, so nothing else uses the groups until the last step.
-//! The survivor with the lowest id settles them, and then writes the new id. Only a leader knows which
-//! entries are committed, so this cannot be done while the nodes are stopped.
+//! The survivor with the lowest id *settles* the groups: it decides their unfinished transactions, and
+//! gives every slot exactly one owner. Only a leader knows which entries are committed, so this cannot be
+//! done while the nodes are stopped. As the last step, that survivor writes the new cluster id to the
+//! metadata. A node ignores metadata with an earlier cluster id, so no client uses the groups until then.
 
 use std::sync::Arc;
 
@@ -64,8 +65,8 @@ async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) ->
                 let members = admin.view_from_leader(group).await?.summary;
                 metadata.groups.insert(group, members.voters.into_iter().chain(members.learners).collect());
             }
-            // Groups never return to older namespaces, and a new namespace must not get a number that has
-            // keys.
+            // Adopt the groups' namespaces, which may be newer than the recovered metadata. Groups never
+            // return to older namespaces, and a new namespace must not get a number that already has keys.
             for state in states.values() {
                 metadata.recover_namespaces(&state.namespaces).map_err(Error::internal)?;
             }
@@ -94,7 +95,7 @@ fn record_recovery(metadata: &mut ClusterMetadata, recovery: &PendingRecovery, s
         metadata.remove_node(node);
     }
     metadata.version_floor = recovery.version_floor;
-    // A recovered group may be older than its recorded epoch.
+    // Forget the recorded slot epochs, because a recovered group may have returned to an earlier epoch.
     metadata.slot_epochs.clear();
     for (&group, state) in states {
         metadata.record_owned_slots(group, state.epoch, &state.owned);

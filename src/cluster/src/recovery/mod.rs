@@ -165,7 +165,8 @@ impl OfflineNode {
         refuse_if_duplicated(&self.identity).err().map(|error| error.to_string())
     }
 
-    /// Durably removes the mark of a copy. The node is marked again if it still finds its original.
+    /// Durably removes the mark which says that this data directory is a copy. The directory is marked
+    /// again if the node still finds its original running.
     ///
     /// # Errors
     /// If the disk fails.

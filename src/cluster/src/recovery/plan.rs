@@ -1,5 +1,7 @@
-//! Derives the plan of a recovery from the reports of all survivors. Pure, so every survivor derives the same
-//! one.
+//! Derives the plan for the recovery from a lost quorum, from the reports of all surviving nodes. For each
+//! group without a quorum, the plan chooses the replica whose data survives, and the new voters.
+//!
+//! The plan depends only on the reports, so every survivor derives the same plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +26,7 @@ pub struct RecoveryPlan {
     pub cluster_id: String,
     /// The groups that have a quorum among the survivors.
     pub intact_groups: Vec<GroupId>,
-    /// The groups that have none.
+    /// The groups that have no quorum among the survivors, each with its plan.
     pub recovered_groups: BTreeMap<GroupId, GroupPlan>,
     /// The known transactions and slot migrations whose outcome may differ from the one that their clients
     /// saw.
@@ -65,7 +67,7 @@ pub struct GroupPlan {
 pub struct TxnInDoubt {
     /// The id, in hexadecimal.
     pub id: String,
-    /// Whether it commits in the groups that have it.
+    /// Whether the recovery commits it in the groups that have prepared it.
     pub commits: bool,
     /// The recovered participants that have no trace of it. If it commits, its writes there may be missing.
     pub missing_in: Vec<GroupId>,
@@ -157,8 +159,8 @@ fn cluster_ids(report: &SurvivorReport) -> BTreeSet<String> {
     earlier.chain([&report.cluster_id]).cloned().collect()
 }
 
-/// Merges the unfinished attempts. A group that one of them has changed has a quorum now, but still lacks
-/// entries.
+/// Merges the records of earlier recoveries that did not finish. A group that such an attempt has changed
+/// has a quorum now, but still lacks entries, so it must still count as recovered.
 fn continue_attempts(reports: &Reports) -> PendingRecovery {
     let mut merged = PendingRecovery::default();
     for report in reports.values() {
@@ -173,7 +175,8 @@ fn continue_attempts(reports: &Reports) -> PendingRecovery {
     merged
 }
 
-/// A forgotten report would lose data, so the operator must account for every node.
+/// Checks that every node either has a report or is declared lost, and not both. The operator must account
+/// for every node, because a forgotten report would lose data.
 fn check_nodes(
     reports: &Reports,
     cluster: &ClusterReport,
@@ -208,14 +211,15 @@ fn replicas(reports: &Reports, group: GroupId) -> impl Iterator<Item = (NodeId, 
     reports.values().filter_map(move |report| Some((report.node, report.replicas.get(&group)?)))
 }
 
-/// By Raft's order of logs, this replica has every committed entry that any survivor has.
+/// Returns the surviving replica of a group with the most up-to-date log. By Raft's order of logs, it has
+/// every committed entry that any survivor has.
 fn most_advanced(reports: &Reports, group: GroupId) -> Option<(NodeId, &ReplicaReport)> {
     mutant!(RecoverFromLaggard => return replicas(reports, group).min_by_key(|(_, replica)| replica.last));
     replicas(reports, group).max_by_key(|(node, replica)| (replica.last, Reverse(*node)))
 }
 
-/// Returns whether a survivor can win an election. During a membership change, the replicas know different
-/// voters.
+/// Returns whether a survivor can win an election. Each replica is tried as the candidate, because the
+/// replicas know different voters during a membership change.
 fn has_quorum(reports: &Reports, group: GroupId) -> bool {
     replicas(reports, group).any(|(node, candidate)| {
         let supporters = supporters(reports, group, candidate);
@@ -260,7 +264,7 @@ fn rolled_back_slots(states: &OpenStates, group: GroupId, recovered: &BTreeSet<G
 
 fn plan_group(reports: &Reports, group: GroupId, rolled_back: &SlotSet) -> GroupPlan {
     let (source, replica) = most_advanced(reports, group).unzip();
-    // The empty groups are spread over the survivors.
+    // A group without a surviving replica restarts empty. Such groups are spread over the survivors.
     let source = source.or_else(|| reports.keys().copied().cycle().nth(group as usize)).unwrap_or_default();
     let mut voters = replica.map(|replica| supporters(reports, group, replica)).unwrap_or_default();
     voters.insert(source);
@@ -281,8 +285,9 @@ fn plan_group(reports: &Reports, group: GroupId, rolled_back: &SlotSet) -> Group
     }
 }
 
-/// A migration raises the version of its destination, so a lost entry may continue from the version of any
-/// group.
+/// Returns a key version above any that the lost entries may have used, so that no version is reused. All
+/// groups count: a slot migration raises the version of its destination, so a lost entry may continue from
+/// the version of any group.
 fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
     let replicas = reports.values().flat_map(|report| report.replicas.values());
     let mut floor = replicas.map(|replica| replica.state.version).fold(previous_floor, u64::max);

@@ -1,4 +1,6 @@
-//! What one surviving node knows, as a file that the operator copies to the other survivors.
+//! The report of one surviving node for the recovery from a lost quorum. It describes the node's replicas.
+//! The operator copies it, as a file, to the other survivors, which derive the recovery plan from all
+//! reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +27,7 @@ pub struct SurvivorReport {
     /// This report's random part of the recovered cluster's id.
     pub(super) nonce: u128,
     pub(super) cluster_id: String,
-    /// An earlier attempt that has not finished.
+    /// An earlier attempt at a recovery that has not finished.
     pub(super) recovery: Option<PendingRecovery>,
     /// The highest term that the node has seen in each group, including those that it has left.
     pub(super) terms: BTreeMap<GroupId, u64>,
@@ -36,7 +38,7 @@ pub struct SurvivorReport {
     pub(super) cluster: Option<ClusterReport>,
 }
 
-/// One replica after its entire log, including entries that may be uncommitted.
+/// The state of one replica after applying its entire log, including entries that may be uncommitted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ReplicaReport {
     pub(super) last: LogFloor,
@@ -44,7 +46,8 @@ pub(super) struct ReplicaReport {
     pub(super) written_ms: Option<u64>,
     /// One set, or two during joint consensus.
     pub(super) voters: Vec<BTreeSet<NodeId>>,
-    /// Whether the replica has diverged, or has yet to regain a log that it once deleted.
+    /// Whether the replica does not vote, because it has diverged from its group, or has yet to regain the
+    /// entries of a log that it once deleted.
     pub(super) abstains: bool,
     /// Whether a power loss may have taken acknowledged entries. It then votes only if all voters respond.
     pub(super) has_lost_power: bool,

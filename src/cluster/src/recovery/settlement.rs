@@ -1,7 +1,10 @@
-//! Settles transactions and slot ownership after some groups have lost the ends of their logs. Pure.
+//! Settles transactions and slot ownership in the recovery from a lost quorum, after some groups have lost
+//! the ends of their logs.
 //!
-//! The groups then reflect different moments. A participant may lack a prepare that it had acknowledged, and
-//! a slot may have two owners or none.
+//! The groups then reflect different moments. A participant may lack a prepare that it had acknowledged,
+//! and a slot may have two owners or none. The groups are *settled* once every transaction is decided and
+//! every slot has exactly one owner. This module does no I/O: `next_steps` computes the commands that lead
+//! there from the states of the groups, and `finish.rs` proposes them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -118,7 +121,9 @@ fn finish_prepared(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     for (&group, state) in states {
         for (&id, participants) in &state.prepared {
             let commits = commits(states, id, participants);
-            // The destination may have served these slots, in entries that are lost.
+            // The destination of this aborted migration may have served the slots, in entries that are
+            // lost. The source takes the slots back, so it must skip the versions that those entries may
+            // have used.
             if !commits && state.released.contains_key(&id) && !participants.iter().all(is_intact) {
                 skip_versions(group, state, recovery, &mut steps);
             }
@@ -132,7 +137,8 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     let mut steps = Steps::new();
     for (&group, state) in states {
         let Some((TxnName(id), staged)) = state.incoming.clone() else { continue };
-        // The source has deleted these slots, so the staged keys are their last copy.
+        // The source has deleted these slots, so the keys that the migration has copied here are their last
+        // copy. Acquire the slots instead of aborting.
         let slots = staged.intersection(&unowned_slots(states));
         if !slots.is_empty() {
             let acquire = AcquireSlots {
@@ -163,7 +169,8 @@ fn assign_slots(states: &OpenStates, recovery: &PendingRecovery, table: &SlotTab
         if slots != state.owned || state.epoch == 0 {
             steps.push((group, Command::AssignSlots(AssignSlots { epoch: state.epoch + 1, slots })));
         }
-        // A resolver would keep these records if they name a group that no survivor knows.
+        // Delete the commit records. The normal cleanup would keep them forever if they name a group that
+        // no survivor knows.
         if !state.committed.is_empty() {
             steps.push((
                 group,
@@ -182,8 +189,9 @@ fn one_owner_each(
 ) -> BTreeMap<GroupId, SlotSet> {
     let mut groups: Vec<GroupId> =
         states.keys().copied().filter(|group| states[group].epoch != AssignSlots::LAST).collect();
-    // An intact group is up to date. Among the others, a later owner has a higher version, because the
-    // destination of a migration continues above the version of its source.
+    // If several groups claim a slot, the first in this order gets it. An intact group comes first, because
+    // it is up to date. Among the others, a later owner has a higher version, because the destination of a
+    // migration continues above the version of its source.
     groups.sort_by_key(|group| {
         (recovery.recovered_groups.contains(group), Reverse(recovery.versions.get(group)))
     });

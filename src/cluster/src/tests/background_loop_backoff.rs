@@ -27,7 +27,7 @@ const TRIED: &[u8] = b"adding a node to the meta group";
 struct Tries(Arc<AtomicUsize>);
 
 impl Tries {
-    /// One per reconciliation round, plus the first for each node.
+    /// Returns the allowed attempts: one per iteration of reconciliation, plus the first for each node.
     fn max() -> usize {
         WHILE.div_duration_f64(RECONCILE_INTERVAL) as usize + NEW.len()
     }

@@ -11,8 +11,8 @@ use super::harness::{LONG, write};
 use super::simulated::Cluster;
 use super::txn::set;
 
-/// Regression test: the prepare outlived its abort, and locked a busy key until it was overdue. Clients that
-/// hedge cancel so many requests that the key was almost always locked.
+/// Regression test: a prepare was applied after its transaction's abort, and locked a busy key until it was
+/// overdue. Clients that hedge cancel so many requests that the key was almost always locked.
 #[test]
 fn prepare_that_waits_at_its_leader_is_aborted_when_it_arrives() {
     let mut cluster = Cluster::start(1);

@@ -135,7 +135,7 @@ async fn snapshot_disk_usage_reports_the_last_measurement() {
         single.control().storage.snapshots.measured(1 << 40);
         single.control().status.own_view().disk_bytes > Some(1 << 40)
     };
-    // A real measurement may overwrite it.
+    // A real measurement may overwrite the injected size.
     until("the measured size is reported", reported).await;
 }
 

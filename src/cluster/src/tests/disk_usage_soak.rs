@@ -12,16 +12,16 @@ use super::fakes::*;
 
 /// Values that are written over and over.
 const KEYS: u64 = 400;
-/// Writes of a round, each of another value.
+/// The number of writes in one pass, each with a different value.
 const WRITES: u64 = 1000;
-/// Rounds of the short form.
+/// The number of passes if `QUORATE_SOAK_ROUNDS` is not set.
 const ROUNDS: u32 = 8;
 /// The maximum log overhead per value, in bytes.
 const ENTRY_BYTES: u64 = 256;
 /// The segment count at which the log compacts, and the extra segments allowed.
 const SEGMENTS: [u64; 2] = [8, 3];
-/// The snapshot store's fixed overhead: the disk-full reserve, and what one volume can receive before its
-/// size is checked.
+/// The snapshot store's fixed overhead: the disk-full reserve, and what one sled database can receive
+/// before its size is checked.
 const SNAPSHOT_FILES_BYTES: u64 = 8 << 20;
 
 /// Bytes that do not compress, different each time.
@@ -60,7 +60,7 @@ impl Soak {
         for written in self.single.node.write_many(&commands, within(Duration::from_secs(30))).await {
             written.unwrap();
         }
-        // With key, frame and what is around them.
+        // Include the key and the framing of each entry.
         count * (self.value as u64 + ENTRY_BYTES)
     }
 

@@ -70,7 +70,7 @@ async fn concurrent_misses_fetch_from_the_origin_once() {
     let readers = (0..300).map(|reader| get(cluster.at(reader % 3 + 1), "k", &origin, 50));
     assert!(join_all(readers).await.into_iter().all(|value| value == Some(7)));
     assert_eq!(origin.fetches.load(SeqCst), 1);
-    // Many keys at once: once for each.
+    // With many keys at once, each key is fetched once.
     let names: Vec<String> = (0..100).map(|number| format!("k:{number}")).collect();
     let readers = names.iter().flat_map(|name| (1..=3).map(|node| get(cluster.at(node), name, &origin, 20)));
     assert!(join_all(readers).await.into_iter().all(|value| value == Some(7)));
@@ -116,7 +116,7 @@ async fn refresh_ahead_and_negative_caching() {
     let FillLease::Granted(token) = lease else { panic!("{lease:?}") };
     let (still, other) = read_or_fill(3, LONG).await;
     assert!(found.entry.is_some() && still.entry.is_some() && other == FillLease::Busy);
-    // Its origin has nothing any more.
+    // The origin no longer has the key.
     let ttl_ms = LONG.as_millis() as u64;
     cluster
         .at(2)

@@ -58,9 +58,9 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     assert_value(follower, &locked, Some(if decided == "new" { "new" } else { "old" })).await;
 }
 
-/// The transaction is acknowledged after its prepares, and nothing tells the participants here. So `WATCH`
-/// finds it unfinished, as it can when it follows the transaction in a pipeline (seed 340665190 of the
-/// differential test).
+/// A transaction is acknowledged after its prepares, and in this test nothing notifies the participants of
+/// the commit. So `WATCH` finds the transaction unfinished, as it can when it follows the transaction in a
+/// pipeline (seed 340665190 of the differential test).
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     let cluster = TestCluster::start().await;

@@ -1,4 +1,5 @@
-//! The frames that a request costs at each kind of node, counted in simulated time.
+//! Counts the network frames that a request causes, depending on whether it arrives at a leader, a follower
+//! or a node without a replica. The tests run in simulated time.
 
 use std::time::Duration;
 

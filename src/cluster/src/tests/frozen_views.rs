@@ -1,4 +1,5 @@
-//! The clones of slow transfers count towards the memory of the node that keeps them.
+//! The copy-on-write clones that slow transfers read from count towards the memory of the node that keeps
+//! them.
 
 use bytes::Bytes;
 use quorate_node::deadline::Deadline;

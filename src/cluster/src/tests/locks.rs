@@ -28,7 +28,7 @@ struct Work {
     /// The key to which each worker appends its fencing token.
     log: Key,
     is_done: AtomicBool,
-    /// Writes that were made, and that came too late.
+    /// The number of writes that succeeded. `late` counts those that came too late.
     made: AtomicUsize,
     late: AtomicUsize,
 }
@@ -52,8 +52,8 @@ impl Work {
         let mut round = 0;
         while !self.is_done.load(Ordering::SeqCst) || !self.has_seen_enough() {
             round += 1;
-            // On a busy machine no write completes within the short TTL. These rounds release the lock
-            // themselves.
+            // On a busy machine no write completes within the short TTL, so some iterations use a long one.
+            // They release the lock themselves.
             let ttl_ms = if round % 6 == 2 { LONG_TTL_MS } else { TTL_MS };
             let request = lock_request(&self.lock, &owner, ttl_ms);
             let Ok(LockResult::Acquired(acquired)) = node.locks().acquire(&request, within(LONG)).await

@@ -67,7 +67,7 @@ async fn group_without_quorum_does_not_block_healing() {
     assert_eq!(voters(&node, 1), [1, 2, 3]);
 }
 
-/// Nothing would complete a joint configuration whose leader has failed.
+/// One entry is needed, because nothing would complete a joint configuration whose leader has failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn change_of_one_voter_is_one_log_entry() {
     let cluster = TestCluster::start().await;
@@ -100,7 +100,7 @@ async fn learner_of_an_interrupted_addition_is_removed_but_a_requested_one_stays
         }
     };
     replica.members().add_learner(abandoned).await.unwrap();
-    // The operations have left the history, so that the test need not wait until they are old.
+    // Clear the record of operations, so that the test need not wait until they are old.
     node.control.metadata.modify(|metadata| metadata.operations.clear()).await.unwrap();
     drop(changing);
     until("the abandoned learner is gone", || replica.status().summary().learners == [requested]).await;
@@ -154,7 +154,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
     };
     assert!(node.control.metadata.update(begin).await.unwrap());
     assert_eq!(node.operations().cancel(&spread.id).await.unwrap().detail, "cancelled");
-    // Leaders move only in a round that has skipped the slots.
+    // Leaders move only in an iteration of the rebalancer that has decided not to move slots.
     for group in 1..=3 {
         node.membership().transfer_leader(group, 1, Instant::now() + LONG).await.unwrap();
     }

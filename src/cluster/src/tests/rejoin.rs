@@ -47,7 +47,8 @@ async fn groups_keep_their_quorum_if_the_volume_is_lost_again_during_the_rejoin(
         TestCluster::on_sled(3, |config| (config.auto_id, config.groups, config.rebalance) = (true, 1, true))
             .await;
     write(cluster.at(2), set("key", "value")).await.unwrap();
-    // The volume is lost as soon as its id has a vote: first in the meta group, then in the data group.
+    // The node's disk is lost as soon as its id has a vote: first in the meta group, then in the data
+    // group.
     for (id, group) in [(11, META_GROUP), (21, 1), (31, 1)] {
         cluster.stop(1).await;
         restart_empty(&mut cluster, 1, id).await;
@@ -72,8 +73,8 @@ async fn empty_nodes_do_not_bootstrap_while_a_seed_may_have_data() {
         cluster.config(node).bootstrap_expect = 2;
         restart_empty(&mut cluster, node, 10 + node).await;
     }
-    // A round of probes ends with the decision to bootstrap, so the start of the next one proves that there
-    // was none.
+    // The node decides whether to bootstrap after it has probed all seeds. If it probes them again, it has
+    // therefore decided not to.
     let storage = &cluster.at(1).control.storage;
     for _ in 0..2 {
         until("the coordinator has probed its seeds", || storage.bootstrap_wait.lock().take().is_some())

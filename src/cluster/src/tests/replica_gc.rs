@@ -85,7 +85,8 @@ async fn replica_rejoins_although_the_leader_briefly_had_no_quorum() {
     assert_eq!(finished.state, OperationState::Done, "{finished:?}");
 }
 
-/// The leader's verdict after the replica has closed decides, not any earlier observation.
+/// A replica is deleted only if the leader confirms its removal after the replica has closed. An earlier
+/// observation does not suffice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replica_that_is_still_needed_keeps_its_data() {
     let cluster = TestCluster::on_sled(3, |_| {}).await;

@@ -38,8 +38,8 @@ async fn write(single: &SingleNode) -> Result<Replies> {
         .await
 }
 
-/// Returns a write's result and the number of calls, given the leader's response to the write, to its
-/// recovery, and to later calls.
+/// Returns a write's result and the number of calls, given the leader's response to the write, to the query
+/// that recovers the write's outcome, and to later calls.
 async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Result<Replies>, usize) {
     let single = SingleNode::start().await;
     let respond = move |call| match call {
@@ -84,7 +84,7 @@ async fn write_whose_record_has_expired_is_unknown_and_not_sent_again() {
     assert_eq!((outcome.unwrap_err().outcome, calls), (Some(Outcome::Unknown), 2));
 }
 
-/// The refusal of a recovery says nothing about the write.
+/// If the query for a write's outcome is refused, the write itself may still have been applied.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_that_cannot_be_recovered_is_unknown() {
     let single = SingleNode::start().await;

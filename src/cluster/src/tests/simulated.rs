@@ -106,7 +106,8 @@ impl Simulated {
         }
     }
 
-    /// Enters the node's world and runtime first, because tokio uses the real clock outside.
+    /// Returns the readiness checks that fail. Enters the node's world and runtime first, because tokio
+    /// uses the real clock outside.
     fn failing_checks(&self) -> Vec<String> {
         let _here = enter(self.world.clone());
         let _clock = self.runtime.enter();

@@ -286,7 +286,7 @@ async fn latched_transactions_commit_beside_writers() {
         committed += u64::from(matches!(done.reply, Reply::Many(_)));
     }
     writers.shutdown().await;
-    // A leader change may cost a latch.
+    // A change of leader may lose a latch, which costs one attempt.
     assert!(committed >= ROUNDS - 2, "{committed} of {ROUNDS} first attempts committed");
 }
 

@@ -135,7 +135,7 @@ async fn watch_beside(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
         let deadline = Instant::now() + Duration::from_millis(20);
         let was_done = done.load(Ordering::SeqCst);
         loop {
-            // The slower one gets what the other one has made.
+            // The slower watcher gets the events that the faster one has encoded.
             sleep(Duration::from_millis(1)).await;
             let Ok(text) =
                 timeout(LONG, second.next_text(line)).await.expect("a progress comes all the time");
