@@ -29,8 +29,8 @@ const LOG_MEMORY_BYTES: u64 = 85 << 20;
 const LOG_MEMORY_DIVISOR: u64 = 8;
 /// Heap fragmentation: by how many percent a process's memory exceeds the sum of its entries.
 const FRAGMENTATION_PERCENT: u64 = 5;
-/// The memory limit should exceed the usage by the usage divided by this, as headroom for pages that are
-/// copied during a snapshot or a backup.
+/// Determines the headroom that the memory limit needs above the usage: a quarter of the usage, for pages
+/// that are copied during a snapshot or a backup.
 const HEADROOM_DIVISOR: u64 = 4;
 /// Cluster-wide CPU time per write, in µs: a fixed cost, and a cost per replica.
 const WRITE_US: [u64; 2] = [30, 30];

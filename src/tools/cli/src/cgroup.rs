@@ -3,7 +3,7 @@
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// Version 1 reports the absence of a limit as a number close to `i64::MAX`.
+/// A limit of at least this value means no limit, which cgroup v1 reports as a number close to `i64::MAX`.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
 /// Returns the memory limit in bytes, or `None` if there is none or it cannot be read.
@@ -11,8 +11,9 @@ pub(crate) fn memory_limit() -> Option<u64> {
     lowest_limit(&read_to_string("/proc/self/cgroup").ok()?, Path::new("/sys/fs/cgroup"))
 }
 
-/// Returns the lowest limit of the cgroups in `membership` and their ancestors. A container may have its own
-/// cgroup mounted at `mount`, and then only the last ancestor exists.
+/// Returns the lowest limit of the cgroups in `membership` (the text of `/proc/self/cgroup`) and their
+/// ancestors. A container may have its own cgroup mounted at `mount`, and then only the root of the path
+/// exists.
 fn lowest_limit(membership: &str, mount: &Path) -> Option<u64> {
     let limits = membership.lines().filter_map(|line| {
         let (controllers, cgroup) = line.split_once(':')?.1.split_once(':')?;

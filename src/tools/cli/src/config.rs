@@ -83,8 +83,8 @@ impl Sources {
         Ok((settings, given))
     }
 
-    /// With `--auto-id`, prepares the data directory of a removed node for a new one. Returns where its
-    /// files are now.
+    /// With `--auto-id`, moves the files of a node that was removed from its cluster out of the way, so
+    /// that a new node can start in the data directory. Returns where those files are now.
     pub(crate) fn set_aside_removed_node(&self, redis: &Translation) -> Result<Option<PathBuf>, Failure> {
         server::set_aside_removed_node(&self.settings(redis)?.0.node)
             .map_err(|error| Failure::error("The node cannot start", format!("{error:#}")))
@@ -138,7 +138,8 @@ pub(crate) fn validate(sources: &Sources, mut output: Output) -> Result<(), Fail
     Ok(output.line(&valid(output.format, settings.node.id))?)
 }
 
-/// Also shows inconsistent settings, because the user needs them to fix the error.
+/// Prints the settings with which a node would start, for `quorate config dump`. It prints inconsistent
+/// settings too, because the user needs to see them to fix the error.
 pub(crate) fn show_own(sources: &Sources, mut output: Output) -> Result<(), Failure> {
     for warning in environment_warnings().iter() {
         warn(warning);
@@ -173,8 +174,8 @@ fn dump(format: Format, all: &[RawSetting]) -> String {
     }
 }
 
-/// Returns the line for a hidden secret. It is invalid TOML, because a node must not start without that
-/// secret.
+/// Returns the configuration file line for a secret whose value is hidden, or `None` for any other setting.
+/// The line is deliberately invalid TOML, because a node must not start without that secret.
 fn placeholder(given: &RawSetting) -> Option<String> {
     let is_secret = SETTINGS.iter().any(|setting| setting.name == given.name && setting.is_secret());
     (is_secret && given.text.as_deref() == Some(HIDDEN))

@@ -47,8 +47,9 @@ pub(crate) fn command() -> Command {
     root.help_template(template).after_help(examples_section("quorate")).mut_subcommands(|command| {
         let name = command.get_name().to_owned();
         let shows_output = !FIXED_FORMAT.contains(&name.as_str());
-        // clap does not propagate a global flag to a command that defines it, so these copies take its place.
-        // `serve` has its own --timeout.
+        // Hide the global flags in the help of each command, by giving the command hidden copies of them.
+        // clap does not propagate a global flag to a command that defines it, so the copies take its place.
+        // `serve` has its own --timeout, and gets no copy of that flag.
         let is_free = |arg: &&Arg| command.get_arguments().all(|own| own.get_id() != arg.get_id());
         let copy = |arg: &Arg| arg.clone().hide(!(shows_output && arg.get_id() == "output"));
         let copies: Vec<Arg> = globals.iter().filter(is_free).map(copy).collect();

@@ -8,14 +8,15 @@ use quorate_config::{Config, ConfigError};
 use crate::cgroup;
 use crate::limits::DEFAULT_MEMORY_DIVISOR;
 
-/// Returns the default of `--memory-max` on this host. `usual` applies outside a container, if it fits.
+/// Returns the default of `--memory-max` on this host: half of the container's memory limit, or `usual`
+/// outside a container, but at most half of the machine's memory.
 pub(crate) fn default_memory_max(usual: u64) -> u64 {
     let wanted = cgroup::memory_limit().map_or(usual, |limit| limit / DEFAULT_MEMORY_DIVISOR);
     wanted.min(quorate_node::system_memory_bytes().map_or(u64::MAX, |bytes| bytes / DEFAULT_MEMORY_DIVISOR))
 }
 
-/// Measures the host, and lowers the settings that do not fit. Returns a warning for each one that the user
-/// has chosen.
+/// Measures the host, and lowers the settings that do not fit. Returns a warning for each lowered setting
+/// that the user had chosen explicitly.
 ///
 /// # Errors
 /// The host is too small for any node.

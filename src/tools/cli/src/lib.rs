@@ -246,7 +246,8 @@ fn run_with_session<A>(
 
 fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // One type of future means one copy of the runtime's loop in the binary.
+    // Boxing gives all commands the same type of future, so the binary contains only one copy of the
+    // runtime's loop.
     runtime.block_on(command.boxed_local())
 }
 

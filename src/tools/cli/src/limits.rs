@@ -6,14 +6,16 @@ use std::time::Duration;
 pub const OTLP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an OTLP collector's response that is read, in bytes.
 pub const OTLP_RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// How long a process that ends still waits for blocked work, for example on a disk that hangs.
+/// How long an exiting process waits for blocking tasks that have not finished, for example because a disk
+/// hangs.
 pub const BLOCKED_WORK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a running node waits for a full stdout or stderr before it drops the text. The reader may just
 /// not have been scheduled yet.
 pub const NODE_OUTPUT_WAIT: Duration = Duration::from_millis(10);
 /// The largest collection that an export or a mirror to Redis writes as one `RESTORE` command, in bytes.
 pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
-/// The bytes of elements after which the next command for a larger collection begins.
+/// A collection that is too large for one `RESTORE` is written with several commands, each with about this
+/// many bytes of elements.
 pub const EXPORT_COMMAND_BYTES: usize = 256 << 10;
 /// The bytes of commands after which a mirror waits for the replies of Redis.
 pub const MIRROR_PIPELINE_BYTES: usize = 4 << 20;
@@ -28,15 +30,15 @@ pub const MIRROR_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a mirror to Redis checks whether it has caught up.
 pub const MIRROR_BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The default of `--memory-max` is the container's memory limit divided by this number, and at most the
-/// machine's. The rest is for snapshots, client buffers and the allocator.
+/// machine's memory divided by it. The rest is for snapshots, client buffers and the allocator.
 pub const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// The deepest nesting of `include` in the configuration of a Redis.
 pub const REDIS_INCLUDE_DEPTH_MAX: usize = 16;
 /// How often `serve` checks whether its node has become ready.
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The file descriptors that clients cannot use, because storage and peers need them. It is at most half of
-/// all.
+/// The number of file descriptors that clients cannot use, because storage and peers need them. At most
+/// half of all descriptors are reserved.
 pub const RESERVED_DESCRIPTORS: usize = 1024;
-/// If the Redis ports could use all other descriptors, HTTP gets 1/N of them, so that health checks still
-/// work.
+/// If the Redis ports could use all descriptors that are not reserved, HTTP gets their number divided by
+/// this, so that health checks still work.
 pub const HTTP_DESCRIPTORS_DIVISOR: usize = 8;

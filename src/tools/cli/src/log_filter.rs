@@ -49,7 +49,8 @@ async fn client_of(session: &ApiSession, node: NodeId) -> Result<ApiClient, Fail
         Failure::new(Exit::NotFound, "No such node", format!("the cluster has no node {node}"))
     })?;
 
-    // A node's address has no scheme. Keeping that of the given endpoint never exposes the token.
+    // A node's address has no scheme. Use the scheme of the endpoint that the user gave, so that a token
+    // meant for TLS is never sent unencrypted.
     let scheme = if response.endpoint.starts_with("https://") { "https" } else { "http" };
     let endpoint = parse_endpoint(&format!("{scheme}://{}", target.http))
         .map_err(|error| Failure::error("Invalid node address", error.to_string()))?;

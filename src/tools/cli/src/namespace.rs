@@ -160,8 +160,9 @@ fn milliseconds(text: &str) -> Result<u64, units::ParseError> {
     if text == "0" { Ok(0) } else { units::duration(text).map(|time| time.as_millis() as u64) }
 }
 
-/// Parses `--db`. A higher number would use up all automatic numbers below it, so only a restore asks for
-/// one.
+/// Parses `--db`, which must be one of the numbered databases. The cluster assigns higher numbers
+/// automatically, in ascending order. Requesting such a number would use up all those below it, so only a
+/// restore does that.
 fn numbered_database(text: &str) -> Result<u16, ConfigError> {
     text.parse().ok().filter(|db| *db < NUMBERED_NAMESPACES).ok_or_else(|| {
         ConfigError::new(format!(

@@ -81,8 +81,9 @@ pub(crate) enum NodeCommand {
     },
 }
 
-/// A node that is removed while it runs can no longer forward its clients' requests, whereas one that is
-/// stopped as a member shuts down gracefully.
+/// The two steps of a scale-down, between which the operator can stop the leaving nodes. That avoids client
+/// errors: a node that is removed while it runs can no longer forward its clients' requests, whereas a node
+/// that is stopped as a member shuts down gracefully.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum ScaleDownStep {
     /// Move all replicas and votes off the nodes
@@ -179,8 +180,8 @@ async fn wait_while(
     }
 }
 
-/// Returns the nodes whose peer address is not in `keep`. Fails if the others cannot take over their
-/// replicas, which is also the result of misspelt addresses.
+/// Returns the nodes whose peer address is not in `keep`. Fails if too few active nodes would remain for
+/// the replication factor, which also catches misspelt addresses.
 fn leaving_nodes(
     nodes: &[NodeView],
     replication_factor: usize,
@@ -283,7 +284,8 @@ async fn remove(mut session: ApiSession, ids: &[NodeId], drains: bool, yes: bool
     Ok(())
 }
 
-/// Adds the list of already changed nodes to `failure`. If there are any, drops its `not_applied` outcome.
+/// Adds the list of already changed nodes to `failure`. If there are any, drops its `not_applied` outcome,
+/// because the command as a whole has had an effect.
 fn with_changed_nodes(failure: Failure, changed: &[NodeId]) -> Failure {
     if changed.is_empty() {
         return failure;

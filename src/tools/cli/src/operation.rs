@@ -1,5 +1,6 @@
-//! `quorate operation`: lists and cancels long-running operations. Other commands use this module to start an
-//! operation and wait for it.
+//! `quorate operation`: lists and cancels long-running operations, such as slot migrations and membership
+//! changes. Other commands use this module to start an operation and wait for it. Unless the user has set a
+//! timeout, such a wait lasts for as long as the operation makes progress.
 
 use std::time::Duration;
 
@@ -123,10 +124,12 @@ pub(crate) async fn run_quietly(
     check(&follow(session, start, phase, PROGRESS_AFTER).await?)
 }
 
-/// Returns a text that changes for as long as an operation makes progress.
+/// Returns a text that changes for as long as an operation makes progress. The wait for the operation times
+/// out when this text stops changing.
 ///
-/// A transfer may show none for a while, as when a replica loads a large snapshot. The server knows how long
-/// that may take, and ends the operation otherwise. So it is enough that the server keeps updating it.
+/// A transfer may show no progress for a while, as when a replica loads a large snapshot. The server knows
+/// how long that may take, and ends an operation that takes longer. For a transfer or a consistency check,
+/// it is therefore enough that the server keeps updating the operation's timestamp.
 fn heartbeat(operation: &Operation) -> String {
     let is_supervised = operation.transfer.is_some() || operation.kind == OperationKind::Verify;
     format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })
@@ -134,14 +137,14 @@ fn heartbeat(operation: &Operation) -> String {
 
 /// Returns the description and the [`heartbeat`] of the transfers that are running, or empty texts.
 pub(crate) async fn running_transfers(session: &ApiSession) -> (String, String) {
-    // A failure looks like no progress, and the next poll catches up.
+    // Ignore a failed request: it only looks like a moment without progress, and the next poll catches up.
     let listed = session.client.call(CliRequest::get(OPERATIONS)).await;
     let mut operations: Vec<Operation> =
         listed.and_then(|response| response.rows("operations")).unwrap_or_default();
     operations.retain(|operation| operation.state == OperationState::Running && operation.transfer.is_some());
     if operations.is_empty() {
-        // After a failover the new leader continues the transfer to a learner, although its operation has
-        // failed.
+        // After a failover, the new leader continues a transfer to a learner although the operation that
+        // started it has failed. Only the cluster's status lists such a transfer.
         let cluster = session.client.call(CliRequest::get("/v1/cluster")).await;
         let transfers =
             cluster.and_then(|response| response.read::<ClusterView>()).map(|view| view.transfers);
@@ -172,7 +175,8 @@ async fn follow(
     let mut operation: Operation = session.client.call(request).await?.read()?;
     let progress = Progress::start(session.output.format, phase, Unit::Slots);
     while operation.state == OperationState::Running {
-        // An operation may wait for another one, such as the addition of a replica to a new group.
+        // An operation may wait for another operation, such as the addition of a replica to a new group.
+        // The progress of all running transfers therefore counts too.
         let (transfers, heartbeats) = if operation.kind == OperationKind::Verify {
             Default::default()
         } else {

@@ -60,9 +60,11 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
     }
 }
 
-/// Sizes what the whole process shares. Call this before any other thread starts.
+/// Applies the memory plan to what the whole process shares: the allocator and the memory limit of Lua
+/// scripts. Call this before any other thread starts.
 pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
-    // With ample memory, it is better that the threads which load the snapshots do not share a heap.
+    // Limit the number of allocator heaps only in a container with a memory limit. With ample memory, it is
+    // better that the threads which load the snapshots do not share a heap.
     let heaps_max = cgroup::memory_limit().map(|_| worker_threads(threads));
     let resident_bytes_max = usize::try_from(plan.resident_bytes_max).unwrap_or(usize::MAX);
     quorate_alloc::configure_malloc(plan.allocator_bytes as usize, heaps_max, resident_bytes_max);

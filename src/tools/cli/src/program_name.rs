@@ -1,4 +1,5 @@
-//! The name under which the binary was invoked. Under that of a Redis server, it behaves like one.
+//! The name under which the binary was invoked. As `redis-server` or `valkey-server`, it accepts the
+//! arguments of a Redis server.
 
 use std::path::Path;
 

@@ -122,7 +122,8 @@ fn even_factor_warning(factor: usize) -> Option<String> {
     })
 }
 
-/// The plan is also empty while moves wait for a node that is down or full, which must not look like success.
+/// Warns about groups that do not have the requested number of voters yet. The plan is also empty while
+/// moves wait for a node that is down or full, and that must not look like success.
 async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
     let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
     let factor = cluster.replication_factor;
@@ -164,7 +165,7 @@ async fn await_balance(session: &ApiSession) -> Result<(), Failure> {
             moves.observe(&next, &cluster.groups);
         }
         progress.counter.set_done(moves.completed);
-        // The plan omits nodes that started recently, so the total is unknown until then.
+        // The plan omits nodes that started recently, so the total is unknown while there are such nodes.
         progress.counter.set_total(if settling.is_empty() { moves.completed + next.len() as u64 } else { 0 });
         let (transfers, heartbeats) = operation::running_transfers(session).await;
         progress.counter.set_detail(if transfers.is_empty() { &step } else { &transfers });

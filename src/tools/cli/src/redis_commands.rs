@@ -1,6 +1,8 @@
-//! The Redis commands that replace a key with an entry, for `quorate export` and `quorate mirror`.
+//! Generates the Redis commands that replace a key with an entry, for `quorate export` and
+//! `quorate mirror`.
 //!
-//! The commands of a key may be repeated from the first one, whatever state an interruption has left.
+//! The first command for a key replaces or deletes it. After an interruption, it is therefore safe to send
+//! all of the key's commands again.
 
 use std::fmt::Display;
 
@@ -23,8 +25,8 @@ pub(crate) fn shown_key(key: &[u8]) -> impl Display {
 /// times must be Unix times. Without `has_field_ttls`, the fields of a hash do not expire.
 pub(crate) fn replace_key(key: &[u8], entry: Entry, has_field_ttls: bool, emit: &mut impl FnMut(&[&[u8]])) {
     let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.to_string());
-    // Servers limit the size of a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with
-    // field TTLs.
+    // Rebuild a large collection, or a hash with field TTLs, element by element. Servers limit the size of
+    // a `RESTORE` payload, and Redis and Valkey refuse each other's payloads with field TTLs.
     if let Content::Collection(collection) = &entry.content
         && (entry.uncompressed_bytes() > EXPORT_RESTORE_BYTES_MAX || collection.field_expiry_time().is_some())
         && add_elements(key, collection, has_field_ttls, emit)

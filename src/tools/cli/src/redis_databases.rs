@@ -14,14 +14,14 @@ pub(crate) enum DatabaseSelection {
 }
 
 impl DatabaseSelection {
-    /// Selects one namespace. By default it keeps its number, unless that was assigned and so is too high for
-    /// a usual Redis.
+    /// Selects one namespace. Without `database`, a numbered database keeps its number. Any other namespace
+    /// goes into database 0, because its automatically assigned number is too high for a usual Redis.
     pub(crate) fn one(namespace: NamespaceId, database: Option<u32>) -> Self {
         let default = if namespace < NUMBERED_NAMESPACES { namespace.into() } else { 0 };
         Self::One { namespace, database: database.unwrap_or(default) }
     }
 
-    /// Returns the first selected namespace. The others have the same function libraries.
+    /// Returns the first selected namespace. The other selected namespaces share its function libraries.
     pub(crate) fn first_namespace(self) -> NamespaceId {
         match self {
             Self::Numbered => DEFAULT_NAMESPACE,

@@ -1,4 +1,4 @@
-//! `quorate token`: manages access tokens. This module also loads the token with which the CLI authenticates.
+//! `quorate token`: creates, lists and deletes access tokens.
 
 use std::time::Duration;
 

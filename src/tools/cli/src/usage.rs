@@ -30,8 +30,9 @@ fn parse_from(arguments: impl Iterator<Item = OsString>) -> Result<Cli, clap::Er
     Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
-/// Moves a `-n` that precedes the subcommand behind it. It is not a global flag, because most commands must
-/// reject it, and its default differs between the others.
+/// Moves a `-n` (`--namespace`) that precedes the subcommand to after it, so that both orders work. `-n` is
+/// not a global flag, because most commands must reject it, and the commands that accept it have different
+/// defaults.
 fn with_namespace_last(command: &clap::Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let Some(subcommand) = (1..arguments.len()).find(|&at| {
         let is_value = arguments[at - 1] == "-n" || arguments[at - 1] == "--namespace";
@@ -60,7 +61,8 @@ fn without_credentials(error: clap::Error) -> clap::Error {
             _ => redact_url(&argument),
         }
     };
-    // Parsing the masked arguments also covers the messages of value parsers, and values that a comma splits.
+    // Parse the masked arguments again to get a masked error. That also covers the messages of value
+    // parsers, and values that a comma splits.
     let masked = parse_from(std::env::args_os().map(redact).map(OsString::from)).err();
     let mut error = masked.filter(|masked| masked.kind() == error.kind()).unwrap_or(error);
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {

@@ -12,7 +12,8 @@ use super::plan::{DemoPlan, NodePlan};
 use super::processes::NodeExit;
 
 const LOG_TAIL_LINES: usize = 5;
-/// The smallest cluster that survives the death of one node. A smaller demo does not suggest to kill one.
+/// The smallest cluster that survives the death of one node. A smaller demo does not suggest killing a
+/// node.
 const NODES_TO_SURVIVE: usize = 3;
 
 pub(super) fn introduction(plan: &DemoPlan, pids: &[(NodeId, u32)], dir: &DemoDir, took: Duration) -> String {

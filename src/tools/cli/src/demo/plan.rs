@@ -10,7 +10,7 @@ use quorate_primitives::NodeId;
 const NODES_DEFAULT: u16 = 3;
 /// The largest number of nodes in a demo. It keeps the HTTP ports below the peer ports.
 pub(super) const NODES_MAX: u16 = 9;
-/// The size of a log segment of a demo node. Several nodes share one disk.
+/// The size of a log segment of a demo node. It is small because several nodes share one disk.
 const LOG_SEGMENT: &str = "16MiB";
 
 /// The ports of node 1: for HTTP, for peers, for the Redis protocol, and for clients of Redis Cluster.

@@ -21,7 +21,8 @@ const MEMORY_USED_MAX: u64 = 80;
 /// The nearly-full threshold, in percent of the memory limit, for a node with an eviction policy. Above it,
 /// eviction is not freeing enough memory.
 const EVICTING_MEMORY_USED_MAX: u64 = 98;
-/// The percentage of a user's share of the budget for idempotency records that counts as nearly full.
+/// A user's part of the memory budget for idempotency records counts as nearly full from this percentage
+/// on.
 const IDEMPOTENCY_NEARLY_FULL: u64 = 80;
 /// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
 /// responses' network latency.
@@ -57,7 +58,8 @@ pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified:
     checks.into_iter().flatten().collect()
 }
 
-/// Returns a hint that changes the cluster, which is possible only while every group has a quorum.
+/// Adapts a hint that changes the cluster, which is possible only while every group has a quorum. If a
+/// group has none, the result advises to restore its quorum first.
 fn needing_quorum(cluster: &ClusterView, hint: &str) -> String {
     match cluster.groups_in(HealthState::Unavailable).as_slice() {
         [] => hint.to_owned(),
@@ -65,7 +67,8 @@ fn needing_quorum(cluster: &ClusterView, hint: &str) -> String {
     }
 }
 
-/// Returns a hint that stops one of these nodes.
+/// Adapts a hint that stops one of `nodes`. If a group needs that node for its quorum, the result advises
+/// to wait until the node may be stopped.
 fn needing_stop(cluster: &ClusterView, nodes: &[NodeId], hint: &str) -> String {
     match nodes.iter().find(|&&node| !cluster.groups_needing(node).is_empty()) {
         Some(node) => format!(
@@ -228,7 +231,8 @@ fn quorum(cluster: &ClusterView) -> Vec<Finding> {
     check.or_passed(detail)
 }
 
-/// Reports zones that give no protection. A cluster in one zone does not expect any.
+/// Reports each zone whose loss would cost a group its quorum. A cluster in a single zone is not reported,
+/// because it does not expect to survive that loss.
 fn zones(cluster: &ClusterView) -> Vec<Finding> {
     let zones: BTreeSet<&str> = cluster.nodes.iter().map(|node| node.zone.as_str()).collect();
     let mut check = Check::new("zones");
@@ -247,7 +251,8 @@ fn zones(cluster: &ClusterView) -> Vec<Finding> {
     check.problems
 }
 
-/// Reports the keys of healthy groups that are locked until another group returns.
+/// Reports healthy groups in which a cross-group transaction keeps keys locked, because it waits for an
+/// unavailable group.
 fn locks(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     let lost = cluster.groups_in(HealthState::Unavailable);
     let mut check = Check::new("locks");
@@ -299,8 +304,8 @@ fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> 
     }
 }
 
-/// Reports the limits that an operator has put on the rebalancer. A pause is a problem once it prevents
-/// healing.
+/// Reports the limits that an operator has put on the rebalancer. Paused rebalancing counts as a problem
+/// only if a node is down, because that node's replicas are then not replaced.
 fn placement(cluster: &ClusterView) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.rebalancing_paused {
@@ -322,7 +327,8 @@ fn placement(cluster: &ClusterView) -> Vec<Finding> {
     findings
 }
 
-/// Surplus groups only cost throughput, so this is only advice.
+/// Advises to remove groups if there are more than the nodes need. Surplus groups only cost throughput, so
+/// they do not count as a problem.
 fn surplus_groups(cluster: &ClusterView) -> Vec<Finding> {
     let groups: Vec<_> = cluster.groups.iter().map(|group| group.id).filter(|&id| id != 0).collect();
     let count = groups.len();

@@ -18,8 +18,8 @@ const SYNCS: usize = 20;
 const SYNC_BYTES: usize = 4 << 10;
 /// The highest acceptable median sync time. Every write waits for a sync.
 const SYNC_MAX: Duration = Duration::from_millis(20);
-/// The number of open files that a node needs. It is enough for all connections at both addresses of the
-/// Redis protocol, and for peers, HTTP and the log.
+/// The number of open files that a node needs. It is enough for the default number of connections on both
+/// Redis ports (standalone and cluster), and for peers, HTTP and the log.
 const FILES_MIN: u64 = 2 * RESP_CONNECTIONS_DEFAULT as u64 + 4_096;
 
 pub(super) fn examine(dir: &Path) -> Vec<Finding> {

@@ -85,7 +85,8 @@ fn variants<'a>(name: &str, settings: &'a [SettingView]) -> Vec<Variant<'a>> {
     variants
 }
 
-/// Returns `None` for a value that this version does not know, which is then compared as text.
+/// Returns the default configuration with this one setting applied. Returns `None` for a setting or value
+/// that this version does not know, which is then compared as text.
 fn parse(name: &str, text: Option<&str>) -> Option<Config> {
     let mut settings = Settings::default();
     if let Some(text) = text {
@@ -95,7 +96,8 @@ fn parse(name: &str, text: Option<&str>) -> Option<Config> {
     Some(settings.node)
 }
 
-/// Reports each address once, although most nodes have the same seeds.
+/// Reports the seeds that belong to another cluster. Each address is reported once, although most nodes
+/// have the same seeds.
 fn foreign_seeds(seeds: &[ForeignSeed]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, ForeignSeed { seed, cluster_id, .. }) in seeds.iter().enumerate() {

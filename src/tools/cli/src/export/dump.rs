@@ -1,4 +1,5 @@
-//! The dump that `SAVE` and `BGSAVE` write: an export that the node makes of its own cluster.
+//! Writes the RDB dump for `SAVE` and `BGSAVE`. The node takes a backup of its own cluster, and encodes it
+//! as `quorate export --rdb` does.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -19,7 +20,8 @@ use crate::program_name;
 /// Replaces the dump at `path`, in the oldest format that can hold the data.
 pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
     Box::pin(async move {
-        // Only one save runs at a time, and it replaces the file that a crash has left.
+        // A fixed temporary name is safe, because only one save runs at a time. It also overwrites any file
+        // that a crash has left.
         let unfinished = path.with_added_extension("tmp");
         let mut written = write(&node, &unfinished, RdbServer::Redis70).await;
         if written.as_ref().is_err_and(anyhow::Error::is::<FieldTtlUnsupported>) {
@@ -67,7 +69,7 @@ struct UnfinishedDump {
     export: Export,
     file: File,
     data_dir: PathBuf,
-    /// The space without which the node would refuse writes.
+    /// The disk space that must stay free, because the node would otherwise refuse writes.
     kept_free_bytes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! `quorate export`: writes a point-in-time copy of keys, for use by other tools.
+//! `quorate export`: writes a point-in-time copy of keys, for use by other tools. It requests a backup
+//! stream from the cluster, and encodes its keys as JSON lines, Redis commands or an RDB dump.
 
 mod dump;
 mod rdb;

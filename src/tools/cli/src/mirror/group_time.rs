@@ -1,7 +1,7 @@
-//! Warns if the group time of a mirrored cluster is far from the wall clock.
+//! Warns if the group time (a group's replicated clock) of a mirrored cluster is far from the wall clock.
 //!
-//! Writes are ranked by group time, so the writes of a cluster whose group time is ahead win against later
-//! writes of the other cluster.
+//! A mirror resolves conflicting writes by their group time, so the writes of a cluster whose group time is
+//! ahead win against later writes of the other cluster.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! The table that gives each directive of Redis 7.0 to 8.8 and Valkey 7.2 to 9.1 its outcome.
+//! The table that says what Quorate does with each configuration directive of Redis 7.0 to 8.8 and Valkey
+//! 7.2 to 9.1: map it to a setting, log it as unnecessary, ignore it with a warning, or refuse to start.
 //!
-//! A directive that restricts access is mapped or refused, and never unnecessary. An unknown one is refused,
-//! because it might.
+//! A directive that restricts access is always mapped or refused, so that no restriction is dropped. An
+//! unknown directive is refused, because it might restrict access.
 
 use anyhow::anyhow;
 
@@ -12,14 +13,15 @@ pub(super) enum Outcome {
     Mapped(Mapping),
     /// It has no effect, for this reason, and the node logs that.
     Unnecessary(&'static str),
-    /// It has no effect, although its user may rely on one, so the node warns.
+    /// It has no effect, although the user may rely on its effect in Redis, so the node warns.
     Ignored {
-        /// The values that request no effect. With one of them, the directive is unnecessary.
+        /// The values that request nothing beyond what Quorate does. With one of them, the directive is
+        /// only unnecessary.
         unless: &'static [&'static str],
         /// What does not happen, and what to do instead.
         warning: &'static str,
     },
-    /// It stops the start.
+    /// The node refuses to start.
     Refused {
         /// The values that Quorate satisfies anyway. With one of them, the directive is unnecessary.
         unless: &'static [&'static str],
@@ -33,7 +35,8 @@ pub(super) enum Outcome {
 pub(super) enum Mapping {
     /// Its one argument is converted to the text of this setting. `None` leaves the setting at its default.
     Value(&'static str, fn(&str) -> anyhow::Result<Option<String>>),
-    /// The settings that it contributes to also depend on other directives, so `translation.rs` has its rule.
+    /// The directive contributes to settings that also depend on other directives, so its rule is in
+    /// `translation.rs`. The text names those settings for the reference page.
     Combined(
         #[cfg_attr(not(test), expect(dead_code, reason = "only the reference shows them"))] &'static str,
     ),
@@ -323,7 +326,8 @@ fn debug_command(value: &str) -> anyhow::Result<Option<String>> {
     keyword(if value.eq_ignore_ascii_case("local") { "no" } else { value })
 }
 
-/// Redis's default is above the largest value that Quorate stores.
+/// Converts `proto-max-bulk-len`. A limit at or above the largest value that Quorate stores, such as
+/// Redis's default, leaves the setting at its default.
 fn value_max(value: &str) -> anyhow::Result<Option<String>> {
     let bytes = quorate_config::units::size(value)?;
     Ok((bytes < quorate_primitives::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))

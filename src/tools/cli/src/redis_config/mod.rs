@@ -1,9 +1,9 @@
 //! Redis's configuration: `redis.conf`, the flags of `redis-server`, and `quorate config from-redis`
 //! (`docs/design/backups-and-imports.md`).
 //!
-//! [`syntax`] reads the directives, [`directives`] has the outcome of each, and [`translation`] makes
-//! settings of them. These settings have the lowest precedence, so Quorate's own variables can add what Redis
-//! has no directive for.
+//! [`syntax`] reads the directives, [`directives`] says how each is treated, and [`translation`] converts
+//! them to Quorate's settings. These settings have the lowest precedence, so Quorate's own environment
+//! variables can add what Redis has no directive for.
 
 mod directives;
 #[cfg(test)]
@@ -24,8 +24,8 @@ pub(crate) use self::translation::Translation;
 use crate::config::{Sources, as_toml, invalid_config};
 use crate::{serve, version_and_docs};
 
-/// The variable with directives that precede all others. The image uses it to change a default, as Redis's
-/// image does.
+/// The environment variable with directives that precede all others. Quorate's container image uses it to
+/// change a default, as Redis's image does.
 const DEFAULTS_VARIABLE: &str = "QUORATE_REDIS_DEFAULTS";
 
 const SERVER_HELP: &str = "\

@@ -25,7 +25,8 @@ pub(super) struct Directive {
 impl Directive {
     /// Returns the name with its position, as in `port (redis.conf:12)`.
     pub(super) fn describe(&self) -> String {
-        // The name of a flag that is mistyped as `--requirepass=PASSWORD` contains the value.
+        // Cut the name at `=`. If a flag is mistyped as `--requirepass=PASSWORD`, its name contains the
+        // password.
         format!("{} ({})", self.name.split('=').next().unwrap_or_default(), self.position)
     }
 }
@@ -34,7 +35,7 @@ impl Directive {
 #[derive(Default)]
 pub(super) struct DirectiveReader {
     pub(super) directives: Vec<Directive>,
-    /// The directory to which Redis has changed by now, because of `dir`.
+    /// The working directory that Redis would have after the `dir` directives read so far.
     dir: PathBuf,
     include_depth: usize,
 }
@@ -66,7 +67,8 @@ impl DirectiveReader {
         const POSITION: &str = "command line";
         let mut flags: Vec<Vec<String>> = Vec::new();
         for argument in arguments {
-            // The first value of a flag may begin with `--`. Only these two flags can be given without one.
+            // The first value of a flag may begin with `--`, so it must not be taken for the next flag.
+            // Only `--save` and `--sentinel` can be given without a value.
             let needs_value =
                 |flag: &Vec<String>| matches!(&flag[..], [name] if name != "save" && name != "sentinel");
             match argument.strip_prefix("--").filter(|_| !flags.last().is_some_and(needs_value)) {

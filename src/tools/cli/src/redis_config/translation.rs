@@ -1,4 +1,8 @@
-//! Translates the directives of Redis into settings. As in Redis, the last directive of a name wins.
+//! Translates the directives of Redis into Quorate's settings. As in Redis, the last directive of a name
+//! wins.
+//!
+//! `apply` handles each directive according to the table in `directives.rs`. The settings that depend on
+//! several directives, such as the listen address, are then derived by one rule each.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
@@ -28,7 +32,7 @@ const REDIS_DEFAULTS: [(&str, &str); 6] = [
 /// The equivalent of a Redis configuration. It has no `Debug`, because it contains passwords.
 #[derive(Default)]
 pub(crate) struct Translation {
-    /// The settings that it gives a value.
+    /// The settings to which the Redis configuration gives a value.
     pub(crate) settings: Vec<RawSetting>,
     /// The names of the directives that have no effect, by reason.
     pub(crate) unnecessary: BTreeMap<&'static str, Vec<String>>,
@@ -85,8 +89,8 @@ impl<'a> Translator<'a> {
                 }
             }
 
-            // A flag whose value is missing takes the next flag as its value. That flag may be
-            // `--requirepass`, which must not be ignored.
+            // A flag whose value is missing takes the next flag as its value. That next flag may be
+            // `--requirepass`, which must not be silently dropped.
             _ if directive.arguments.first().is_some_and(|value| value.starts_with("--")) => {
                 bail!("its value is missing, or looks like a flag");
             }
@@ -194,8 +198,8 @@ impl<'a> Translator<'a> {
 
         let directive = self.last(directive).or(self.last("bind"));
         if address.is_none() {
-            // Only the file mode of the Unix socket controls access, so the HTTP port stays closed
-            // too.
+            // Without a TCP port, access is controlled only by the file mode of the Unix socket. The HTTP
+            // port would bypass that, so it stays closed too.
             self.set("http", Some("none".to_owned()), directive);
         }
         self.set("resp", Some(address.unwrap_or_else(|| "none".to_owned())), directive);
@@ -257,7 +261,8 @@ impl<'a> Translator<'a> {
         Ok(())
     }
 
-    /// The files that Redis would load are imported. The others may be much older.
+    /// Selects the files to import at the first start: only those that Redis itself would load, because the
+    /// others may be much older.
     fn import_files(&mut self) -> anyhow::Result<()> {
         let names = ["dbfilename", "appenddirname", "appendfilename"];
         if let Some(name) =
@@ -299,7 +304,8 @@ impl<'a> Translator<'a> {
     fn users(&mut self) -> anyhow::Result<()> {
         let mut lines = String::new();
         for directive in self.all("user") {
-            // An ACL file has no quotes, so such an argument would become several rules.
+            // The rules become lines of an ACL file, which has no quoting, so an argument with a space
+            // would become several rules.
             let is_selector =
                 |rule: &str| rule.starts_with('(') && rule.ends_with(')') && !rule.contains(['\n', '\r']);
             if directive.arguments.iter().any(|rule| rule.contains(char::is_whitespace) && !is_selector(rule))

@@ -54,7 +54,8 @@ pub(crate) struct RepairArgs {
     yes: bool,
 }
 
-/// Examines the data directory and, if the node's log is lost, moves the directory aside.
+/// Runs the repair action that the flags select. Without one, examines the data directory and, if the
+/// node's log is lost, moves the directory aside.
 pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     if let Some(file) = &args.report {
         return crate::block_on(quorum_loss::report(args, file, output));

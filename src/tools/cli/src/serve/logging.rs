@@ -77,7 +77,8 @@ fn export(settings: &Settings, runtime: &Handle) -> Result<Option<(SpanExporter,
     settings.otlp_endpoint.as_ref().map(started).transpose()
 }
 
-/// The settings of such a build have no endpoint.
+/// Exports nothing. A build without the `otlp` feature rejects `--otlp-endpoint` when it reads the
+/// settings.
 #[cfg(not(feature = "otlp"))]
 fn export(_settings: &Settings, _runtime: &Handle) -> Result<Option<(SpanExporter, Sink)>, Failure> {
     Ok(None)
@@ -87,7 +88,8 @@ fn parse(filter: &str) -> Result<Targets, LogFilterError> {
     log_filter::validate(filter)?;
     let targets: Targets =
         filter.parse().map_err(|error: ParseError| LogFilterError::Invalid(error.to_string()))?;
-    // openraft floods the log at the other levels, so it stays quiet unless the filter names it.
+    // openraft floods the log at the levels below `ERROR`, so it is limited to errors unless the filter
+    // names it.
     let names_openraft = targets.iter().any(|(target, _)| target == OPENRAFT);
     if names_openraft || !targets.would_enable(OPENRAFT, &Level::ERROR) {
         return Ok(targets);

@@ -91,7 +91,8 @@ pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
         }
         served
     };
-    // Unwinding further would drop the runtime, and the process could hang instead of exiting.
+    // Catch a panic here. Unwinding further would drop the runtime, and the process could hang instead of
+    // exiting.
     let served = catch_unwind(AssertUnwindSafe(|| runtime.block_on(main_future)))
         .unwrap_or_else(|_| Err(anyhow!("the main thread panicked; this is a bug")));
     // Dropping the runtime would wait for blocking work, which never ends if a disk hangs.
@@ -124,7 +125,8 @@ async fn serve(mut settings: Settings, security: Security) -> anyhow::Result<()>
 
     let listeners = Listeners::bind(&mut settings.node)?;
     process_setup::fit_connection_limits(&mut settings.node);
-    // Log collectors merge stdout into the log, where they expect only JSON.
+    // Print no banner with JSON logs: log collectors merge stdout into the log, where they expect only
+    // JSON.
     let banner = (settings.log_format == LogFormat::Human)
         .then(|| startup_report::banner(&settings.node, listeners.http()));
 
@@ -166,12 +168,14 @@ async fn import_and_open(server: &Server, config: Config) -> anyhow::Result<Clus
         None => anyhow!(failure.message()),
     })?;
 
-    // An import has freed as much memory as the node is about to allocate, but in the heap of another thread.
+    // An import has just freed as much memory as the node is about to allocate. That memory is in another
+    // thread's heap, so return it to the operating system first.
     quorate_alloc::trim();
     server.open(config).await
 }
 
-/// Exits at the next signal, whatever is still running. Acknowledged writes are on disk.
+/// Exits at the next signal, even if the shutdown is still running. That is safe, because acknowledged
+/// writes are on disk.
 async fn exit_on_second_signal(mut signals: Signals) {
     signals.next().await;
     error!(

@@ -1,8 +1,9 @@
 //! Notifies systemd when the start of a unit with `Type=notify` has finished.
 //!
-//! A configuration manager restarts the next node as soon as `systemctl restart` returns, so that must wait
-//! until the node is ready. But it also starts the nodes of a new or stopped cluster one after another, and
-//! the first of them cannot become ready alone.
+//! A configuration manager restarts the next node as soon as `systemctl restart` returns, so the
+//! notification normally waits until the node is ready. But the manager also starts the nodes of a new or
+//! stopped cluster one after another, and the first of them cannot become ready alone. A node that needs
+//! stopped peers therefore reports its start as finished without being ready.
 
 use quorate_cluster::ClusterNode;
 use sd_notify::NotifyState;
@@ -10,7 +11,8 @@ use tokio::time::sleep;
 
 use crate::limits::READY_POLL_INTERVAL;
 
-/// Reports what the node waits for until it is ready. Does nothing without a service manager.
+/// Sends `READY=1` when the start has finished, and keeps the unit's status text up to date until the node
+/// is ready. Does nothing without a service manager.
 pub(super) async fn notify_when_started(node: ClusterNode) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;

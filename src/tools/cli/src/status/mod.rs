@@ -136,8 +136,8 @@ fn state(node: &NodeView) -> String {
     }
 }
 
-/// Returns `suspect` if the responding node has received nothing from this node for a moment, but does not
-/// consider it down yet.
+/// Returns `suspect` if the node that served the status request has received nothing from `node` for a
+/// moment, but does not consider it down yet.
 fn suspect_state(node: &NodeView) -> Option<&str> {
     let is_suspect = node.seen.as_ref().is_some_and(|seen| seen.state == Liveness::Suspect);
     (is_suspect && node.state == NodeState::Active).then_some("suspect")

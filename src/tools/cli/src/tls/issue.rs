@@ -37,7 +37,7 @@ impl Report {
     }
 }
 
-/// Creates the certificates.
+/// Creates a CA, a certificate for each node, and one client certificate.
 pub(super) fn init(args: &InitArgs) -> Result<Report, Failure> {
     let nodes: Vec<String> = (1..=args.nodes).map(|id| format!("node-{id}")).collect();
     let names = [nodes.as_slice(), &[CLIENT.to_owned()]].concat();

@@ -1,5 +1,6 @@
-//! One database of a Redis as the destination of a mirror. Key states become commands that replace or delete
-//! the whole key.
+//! One database of a Redis as the destination of a mirror. The mirror reads the current state of each
+//! changed key from the cluster, and this module converts that state to commands that replace or delete the
+//! whole key.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -109,7 +110,8 @@ impl MirrorDestination for RedisDatabase {
         };
         let (cursor, mut keys) =
             page.ok_or_else(|| malformed("the reply to SCAN is not a cursor and keys"))?;
-        // The cluster cannot be queried for a longer key, so such a key stays.
+        // A key above Quorate's length limit cannot be looked up in the cluster, so it is left in the
+        // Redis.
         keys.retain(|key| key.starts_with(prefix.as_bytes()) && key.len() <= KEY_BYTES_MAX);
         Ok(KeysPage { keys, cursor: (cursor != SCAN_START).then(|| cursor.to_owned()) })
     }
@@ -136,10 +138,11 @@ impl MirrorDestination for RedisDatabase {
     }
 }
 
-/// Returns how far the wall clock is ahead of a group whose time was `time_ms` at some instant in `read_ms`.
+/// Returns how far the wall clock is ahead of a group's clock, in ms. The group's time was `time_ms` at
+/// some instant within `read_ms`, the wall-clock interval of the read.
 ///
-/// The result is the smallest offset that is consistent with that range. If the clocks agree, it is
-/// 0 and expiry times stay exact, however long the read took.
+/// The result is the smallest offset that is consistent with that interval. If the clocks agree, it is 0
+/// and expiry times stay exact, however long the read took.
 fn clock_offset_ms(time_ms: u64, read_ms: &RangeInclusive<u64>) -> i64 {
     let wall_ms = time_ms.max(*read_ms.start()).min(*read_ms.end());
     wall_ms.cast_signed() - time_ms.cast_signed()

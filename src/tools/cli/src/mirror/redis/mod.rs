@@ -1,18 +1,19 @@
 //! Keeps a Redis or Valkey equal to the cluster, so that clients can return to it.
 //!
 //! Each database has its own [`Mirror`]. This module starts them, copies the function libraries, and finds
-//! out when the server has caught up. It saves no cursor, because nothing would prove that the server is
-//! unchanged since then.
+//! out when the Redis has caught up. It saves no cursor to resume from, because nothing would prove that
+//! the Redis is unchanged since the cursor was saved.
 //!
-//! The server has caught up with the writes that were acknowledged before a barrier when these steps have
-//! succeeded:
+//! To find out whether the Redis has caught up, the module sets a *barrier*: a point in time that all
+//! mirrors must pass. The Redis has every write that the cluster acknowledged before the barrier when these
+//! steps have succeeded, of which the first two are the *survey*:
 //!
 //! 1. The namespaces are listed, which finds new databases. The listing is a linearizable read of every
-//!    group, so it also waits until acknowledged cross-group transactions have been applied. The change feed
-//!    alone does not.
+//!    group, so it also waits until acknowledged cross-group transactions have been applied. The change
+//!    feed alone does not.
 //! 2. The function libraries are copied.
 //! 3. Every mirror has delivered the changes that were applied before the end of step 1.
-//! 4. The server process that acknowledged them is still running.
+//! 4. The Redis process that acknowledged those changes is still running.
 
 mod database;
 mod server;
@@ -56,11 +57,11 @@ pub(super) struct RedisMirror {
     selection: DatabaseSelection,
     prefix: String,
     running: RunningMirrors,
-    /// Whether a signal has requested the last barrier.
+    /// Whether a signal has requested a stop. The mirror then ends once it has passed one more barrier.
     is_stopping: AtomicBool,
 }
 
-/// The mirrors that write to one process of the server. Dropping this stops them.
+/// The mirrors that write to one process of the Redis. Dropping this value stops them.
 struct DatabaseMirrors {
     server: Arc<RedisServer>,
     stats: BTreeMap<NamespaceId, Arc<MirrorStats>>,
@@ -85,7 +86,8 @@ impl RedisMirror {
         running: RunningMirrors,
     ) -> Result<Self, Failure> {
         let server = RedisServer::connect(&address).await?;
-        // The requests below are retried for a long time, which would hide a wrong address.
+        // Send one request without retries first. The requests below are retried for a long time, which
+        // would hide a wrong address.
         from.call(&ApiRequest::new(Method::GET, "/v1/namespaces")).await.map_err(read_failed)?;
         let source = ImportTarget { client: from };
         let selection = select(args.ns.as_deref(), address.database, &source.namespaces().await?)?;
@@ -98,7 +100,8 @@ impl RedisMirror {
         Ok(mirror)
     }
 
-    /// Fails if the mirror could destroy data, because a wrong address must not empty a server.
+    /// Fails if the Redis has keys or libraries that the mirror would overwrite or delete. Otherwise a
+    /// wrong address could empty an unrelated server.
     async fn require_empty(&self, server: &RedisServer) -> Result<(), Failure> {
         let used = server.info.databases().find(|database| self.selection.namespace_of(*database).is_some());
         let detail = match used {
@@ -237,8 +240,8 @@ impl RedisMirror {
         mirrors.tasks.spawn(async move { mirror.run().await });
     }
 
-    /// Returns whether the server's libraries are made equal to the cluster's. All its databases share them,
-    /// so a mirror of only some keys deletes none.
+    /// Returns whether the Redis's libraries are made equal to the cluster's, including deletions. All
+    /// databases of a Redis share its libraries, so a mirror of only some keys must not delete any library.
     fn owns_libraries(&self) -> bool {
         self.selection == DatabaseSelection::Numbered && self.prefix.is_empty()
     }
@@ -269,7 +272,8 @@ impl DatabaseMirrors {
         if !self.stats.values().all(|stats| stats.has_mirrored_until(barrier.applied_ns)) {
             return Ok(false);
         }
-        // Mirrors without changes to send would not notice that the server has restarted.
+        // Send a `PING`, because mirrors without changes to send would not notice that the Redis has
+        // restarted.
         Ok(unless_temporary(self.server.read(0, &[b"PING"]).await)?.is_some())
     }
 

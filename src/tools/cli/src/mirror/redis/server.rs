@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::limits::{MIRROR_CONNECT_TIMEOUT, MIRROR_REPLY_TIMEOUT};
 
-/// The first Redis with functions, and with the encoding in which streams are sent.
+/// The first Redis version that has functions, and that reads the RDB encoding in which streams are sent.
 const VERSION_MIN: (u32, u32) = (7, 0);
 const REDIS_WITH_FIELD_TTLS: (u32, u32) = (7, 4);
 const VALKEY_WITH_FIELD_TTLS: (u32, u32) = (9, 0);
@@ -154,7 +154,8 @@ impl ServerInfo {
 
     /// Returns why a mirror cannot write to this server, and the remedy.
     fn obstacle(&self) -> Option<(&'static str, &'static str)> {
-        // The server could be the source itself, whose new values the mirror would overwrite with older ones.
+        // A Quorate node could belong to the source cluster, whose new values the mirror would then
+        // overwrite with older ones.
         if self.field("quorate_version").is_some() {
             return Some(("is a Quorate node", "to mirror to another cluster, pass its HTTP address"));
         }
@@ -222,7 +223,8 @@ impl RedisServer {
                 warn(&format!("Waiting for {}: {problem}", self.address));
                 state.problem = Some(problem.clone());
             }
-            // A server that refuses writes still serves reads.
+            // Only a successful write shows that the problem is over, because a server that refuses writes
+            // still serves reads.
             Ok(_) if is_write && state.problem.is_some() => {
                 notice(&format!("{} accepts writes again.", self.address));
                 state.problem = None;
@@ -269,8 +271,8 @@ impl RedisServer {
         if info.field("run_id").is_none() || info.field("run_id") != self.info.field("run_id") {
             return Err(RedisError::Restarted);
         }
-        // Commands of the old connection may still be delayed in the network, and would overwrite newer
-        // values.
+        // Kill the old connection. Its commands may still be delayed in the network, and would overwrite
+        // newer values.
         if let Some(old_id) = state.client_id {
             let kill = Pipeline::of(&[b"CLIENT", b"KILL", b"ID", old_id.to_string().as_bytes()]);
             match require_success(exchange(&mut connection, &kill).await?) {
