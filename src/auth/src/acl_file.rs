@@ -48,10 +48,11 @@ pub fn parse(
     Ok(())
 }
 
-/// Applies `requirepass`, unless `users` gives `default` passwords of its own.
+/// Gives the user `default` the password of the setting `requirepass`, unless `users` already gives it
+/// passwords of its own.
 ///
-/// Redis ignores `requirepass` beside an ACL file, which can leave a server open although its operator set a
-/// password.
+/// Redis differs: it ignores `requirepass` if there is an ACL file, which can leave a server open although
+/// its operator set a password.
 pub fn require_password(users: &mut Vec<User>, password: &[u8]) {
     if !users.iter().any(|user| user.name() == DEFAULT_USER) {
         users.push(User::redis_default());

@@ -28,7 +28,7 @@ impl Denial {
     }
 }
 
-/// A run of equal denials.
+/// One entry of the log. It counts the repetitions of a denial that occur within a short time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclLogEntry {
     /// The number of entries that the node created before this one.

@@ -1,10 +1,16 @@
-//! The authenticator: verifies clients locally, for both protocols.
+//! The authenticator, which verifies the clients of the HTTP and Redis servers without contacting other
+//! nodes.
 //!
-//! The node passes in the user registry whenever it changes, and reports when a quorum has confirmed that it
-//! is current. Without a confirmation within `USERS_UNCONFIRMED_MAX`, no user of the registry is accepted;
-//! otherwise a partitioned node would accept deleted users indefinitely. The root token needs no
-//! confirmation, and neither does a user `default` that has never been changed, so that a cluster without
-//! passwords can be examined when it has no quorum.
+//! It works on a copy of the user registry, the list of users that the meta group replicates. The node
+//! passes in the registry whenever it changes, and reports whenever a quorum has confirmed that the copy is
+//! current. If the last confirmation is older than `USERS_UNCONFIRMED_MAX`, no user of the registry is
+//! accepted; otherwise a partitioned node would accept deleted users indefinitely.
+//!
+//! The root token needs no confirmation. Neither does the user `default` if it has never been changed, so
+//! that a cluster without passwords can be examined when it has no quorum.
+//!
+//! A successful login returns a `Caller`. For later requests of the same client, `refresh` picks up changes
+//! to its user, and `recheck` tests that the user has not expired and that the registry is still confirmed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,10 +41,12 @@ const NEVER: u64 = u64::MAX;
 pub struct Now {
     /// Wall-clock time in ms since the Unix epoch, used for expiry.
     pub wall_ms: u64,
-    /// Monotonic time in ms, used to rate-limit failures and to age the registry.
+    /// Monotonic time in ms, used to rate-limit failed logins and to measure the time since the registry
+    /// was last confirmed.
     pub boot_ms: u64,
-    /// Whether any registry that was confirmed once is accepted, however old. Metrics are read like that.
-    /// Otherwise a node that has lost its quorum could not report it, and the alert would stop firing.
+    /// Whether the registry is accepted however long ago it was last confirmed. This is set for requests
+    /// that read the metrics. Otherwise a node that has lost its quorum could not report the loss, and the
+    /// alert would stop firing.
     pub accepts_stale_users: bool,
 }
 
@@ -56,8 +64,9 @@ pub struct AuthenticatorOptions {
     pub root: Option<Secret>,
     /// Whether users with the flag `nopass` are refused (`--auth`).
     pub requires_passwords: bool,
-    /// Whether the node has reason to believe that `default` is changed, whatever an unconfirmed registry
-    /// says.
+    /// Whether the node's configuration or data directory shows that the user `default` has been changed.
+    /// Until the first confirmation, a registry without `default` is then not taken as proof that no
+    /// password is needed.
     pub expects_changed_default: bool,
     /// The setting `acl-pubsub-default`.
     pub has_all_channels: bool,
@@ -74,11 +83,11 @@ pub struct AuthenticatorOptions {
 struct KnownUsers {
     /// The version of the registry's key in the meta group.
     version: u64,
-    /// The number of changes of this struct.
+    /// Increases whenever this struct is replaced. A caller with an older generation must be refreshed.
     generation: u64,
     by_id: BTreeMap<u64, Arc<User>>,
     ids: BTreeMap<String, u64>,
-    /// What a client relies on that signs in as `default`.
+    /// The basis of a login as `default`, which determines whether that login needs a confirmed registry.
     default_basis: Basis,
     disabled_commands: Arc<[String]>,
 }
@@ -92,13 +101,15 @@ pub struct Authenticator {
     allows_guessing: bool,
     has_all_channels: AtomicBool,
     known: ArcSwap<KnownUsers>,
-    /// A copy of the generation of `known`, which every batch of commands reads.
+    /// A copy of `known.generation`. Every batch of commands reads it to find out whether its caller is
+    /// current.
     generation: AtomicU64,
-    /// The registry of `known`. Its lock is held during updates, so that an older registry never replaces a
-    /// newer one.
+    /// The registry from which `known` was built. Its lock is held during updates, so that an older
+    /// registry never replaces a newer one.
     registry: watch::Sender<UserRegistry>,
     confirmed_boot_ms: AtomicU64,
-    /// The cluster time minus the monotonic time, in ms. Until it is known, it makes the cluster time 0.
+    /// The cluster time (the meta group's replicated clock) minus the monotonic time, in ms. The initial
+    /// value makes the cluster time 0, so no user expires by it until the real offset is known.
     cluster_offset_ms: AtomicI64,
     limiter: Mutex<Limiter>,
     /// Rate limiters (operations per second) of the users that have a limit, by id.
@@ -220,8 +231,8 @@ impl Authenticator {
         self.check_current(&caller, now).map(|()| caller)
     }
 
-    /// Verifies a password. Without a `name`, or with `default`, it may be a token, which identifies its
-    /// user.
+    /// Verifies a password. If `name` is `None` or `default`, the password may be the token of any user,
+    /// because a token contains its user's id.
     ///
     /// # Errors
     /// The reason why the client is not accepted, or `Denied::Limited` after too many failures of its
@@ -243,8 +254,8 @@ impl Authenticator {
             return Ok(known.sign_in(root, Basis::Root));
         }
 
-        // A token cannot be guessed, so it is exempt from the limit. Otherwise a client with a stale token
-        // would lock out all others behind its address.
+        // A token cannot be guessed, so a valid one is exempt from the limit on failed logins. Otherwise a
+        // client with a stale token would lock out all other clients behind its address.
         let token = token_id(password);
         if let Some(caller) =
             token.and_then(|id| known.caller(id)).filter(|user| has_password(user) && is_named(user))
@@ -290,7 +301,7 @@ impl Authenticator {
         self.check_current(&caller, now).map(|()| caller)
     }
 
-    /// Returns the current form of a caller if the registry has changed since it signed in, and otherwise
+    /// Returns an updated caller if the registry has changed since `caller` signed in, and otherwise
     /// `None`.
     ///
     /// As in Redis, a client stays signed in when its user is disabled or gets another password.
@@ -309,8 +320,8 @@ impl Authenticator {
         fresh.filter(is_justified).map(Some).ok_or(Denied::Invalid)
     }
 
-    /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only if that
-    /// depends on the time.
+    /// Checks that a [refreshed](Self::refresh) caller is still accepted. `now` is called only for a user
+    /// of the registry, because the others stay valid regardless of the time.
     ///
     /// # Errors
     /// The user has expired, or the registry is unconfirmed.

@@ -1,5 +1,6 @@
-//! The sender of a request, and the checks for requests that are not Redis commands.
+//! `Caller`, the authenticated sender of a request, and `Denied`, the reasons for refusing a request.
 //!
+//! The `check_*` methods authorize requests that are not Redis commands, such as those of the HTTP API.
 //! Such a request needs the permissions of the Redis command that has the same effect.
 
 use std::borrow::Cow;
@@ -66,30 +67,34 @@ impl From<Denied> for Error {
     }
 }
 
-/// An authenticated client. It dereferences to its user, as that was when it was last
-/// [checked](crate::Authenticator::refresh).
+/// An authenticated client. It dereferences to a copy of its user, taken at the login or at the last
+/// [refresh](crate::Authenticator::refresh).
 #[derive(Debug, Clone)]
 pub struct Caller(pub(crate) Arc<SignIn>);
 
-/// How a client came to have its user. Each connection has its own, so that threads share no reference count.
+/// The state behind a `Caller`. Each connection allocates its own, so that threads that clone their callers
+/// do not contend for one reference count.
 #[derive(Debug)]
 pub(crate) struct SignIn {
     pub(crate) user: Arc<User>,
-    /// The authenticator's generation at that time.
+    /// The authenticator's generation when `user` was copied. If it has increased since, the copy may be
+    /// outdated.
     pub(crate) generation: u64,
     pub(crate) basis: Basis,
     /// The commands that no user may run on this node.
     pub(crate) disabled_commands: Arc<[String]>,
 }
 
-/// What a sign-in relies on.
+/// The grounds on which a client was accepted. Only `Registry` requires that a quorum has recently
+/// confirmed this node's copy of the user registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Basis {
     /// The root token, which is in the node's configuration.
     Root,
-    /// The user `default` has never been changed.
+    /// The user `default`, which has never been changed and therefore needs no password.
     Open,
-    /// Like `Open`, but no quorum has confirmed that since the node started.
+    /// Like `Open`, but the node only assumes that `default` is unchanged: no quorum has confirmed its
+    /// registry since it started.
     AssumedOpen,
     /// A user in the registry.
     Registry,
@@ -112,7 +117,8 @@ impl Caller {
         Self(Arc::new(SignIn { user, generation: 0, basis: Basis::Root, disabled_commands }))
     }
 
-    /// Returns whether the caller's commands need no check: its user is unrestricted, and none is disabled.
+    /// Returns whether the caller's commands need no check, because its user is unrestricted and no command
+    /// is disabled on this node.
     #[inline]
     pub fn may_run_anything(&self) -> bool {
         self.is_unrestricted() && self.0.disabled_commands.is_empty()
@@ -165,13 +171,15 @@ impl Caller {
         self.check(command, "all of these keys", |selector| selector.allows_prefix(access, namespace, prefix))
     }
 
-    /// Checks everything that a command of the store does, in every branch that it could take.
+    /// Checks every key access of a state machine command. For a conditional command (`Branch`), this
+    /// includes the compared keys and the commands of both branches.
     ///
-    /// As in Redis, a write that reveals the old value also needs to read the key.
+    /// As in Redis, a write that reveals the old value also needs permission to read the key.
     ///
     /// # Errors
-    /// [`Denied::Forbidden`] if [`Self::check_key`] fails for one of the keys. A command other than a branch,
-    /// get, set, delete, increment, append, touch or persist is forbidden unless the user is unrestricted.
+    /// [`Denied::Forbidden`] if [`Self::check_key`] fails for one of the keys. A command other than a
+    /// branch, get, set, delete, increment, append, touch or persist is forbidden unless the user is
+    /// unrestricted.
     pub fn check_command(&self, command: &Command) -> Result<(), Denied> {
         let name = match command {
             _ if self.may_run_anything() => return Ok(()),

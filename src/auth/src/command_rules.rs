@@ -1,4 +1,5 @@
-//! The rules of a selector that allow and deny commands, such as `+@all -@admin +client|list`.
+//! The ACL rules that allow and deny commands, such as `+@all -@admin +client|list`. Each selector (one set
+//! of a user's permissions) has a list of them.
 
 use std::fmt;
 

@@ -1,12 +1,12 @@
 //! Users, their permissions, and the authenticator that the HTTP and Redis servers share.
 //!
-//! There is one model of permissions, that of [Redis
-//! ACLs](https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/). A token is a user with
-//! a generated password. Quorate adds [`Right`]s, which no command category implies, and limits users to
-//! namespaces with Valkey's `db=` rule.
+//! Both servers use one model of permissions, that of [Redis
+//! ACLs](https://redis.io/docs/latest/operate/oss_and_stack/management/security/acl/). A token is a user
+//! with a generated password. Quorate adds [`Right`]s, which no command category implies, and limits users
+//! to namespaces with Valkey's `db=` rule.
 //!
-//! Pure, except for [`root_token`], which reads one file: time and random numbers are arguments. The node
-//! supplies the replicated [`UserRegistry`]. Guarantees:
+//! The crate does no I/O, except that [`root_token`] reads one file. The time and random numbers are passed
+//! in as arguments, and the node supplies the replicated [`UserRegistry`]. Guarantees:
 //! - Checking a request needs no network round trip.
 //! - Only the hash of a password is stored. It is compared in constant time and never appears in `Debug`
 //!   output.

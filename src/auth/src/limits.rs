@@ -12,7 +12,7 @@ pub const USER_RULES_MAX: usize = 1024;
 pub const RULE_BYTES_MAX: usize = 1024 + 256;
 /// Number of random bytes in the secret of a token.
 pub const TOKEN_SECRET_BYTES: usize = 32;
-/// Shortest root token, in bytes. In hexadecimal digits it has 128 bits.
+/// Shortest root token, in bytes. A token of this many hexadecimal digits has 128 bits.
 pub const ROOT_TOKEN_BYTES_MIN: usize = 32;
 /// Longest token, in bytes.
 pub const TOKEN_BYTES_MAX: usize = 512;
@@ -27,15 +27,15 @@ pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
 pub const AUTH_LOCKOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses whose failed authentication attempts are tracked.
 pub const AUTH_ADDRESSES_MAX: usize = 4096;
-/// Maximum number of different wrong passwords that one address may repeat without that counting as a
-/// failure.
+/// Number of different wrong passwords that are remembered for each address. Repeating a remembered
+/// password does not count as another failure.
 pub const AUTH_REMEMBERED_MAX: usize = 32;
 /// Maximum number of entries of the ACL log, whatever `acllog-max-len` says.
 pub const ACL_LOG_ENTRIES_MAX: usize = 10_000;
 /// Longest text in an entry of the ACL log, in bytes. Longer ones are cut.
 pub const ACL_LOG_TEXT_BYTES_MAX: usize = 512;
-/// A denial is counted in an equal entry of the ACL log if that is among this many of the latest, as in
-/// Redis.
+/// A denial is added to an equal entry of the ACL log only if that entry is among the latest this many, as
+/// in Redis.
 pub const ACL_LOG_GROUPED_ENTRIES: usize = 10;
-/// A denial is counted in an equal entry only if that was last updated within this time, as in Redis.
+/// A denial is added to an equal entry only if that entry was last updated within this time, as in Redis.
 pub const ACL_LOG_GROUPED_WITHIN: Duration = Duration::from_secs(60);

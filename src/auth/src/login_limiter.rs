@@ -1,8 +1,9 @@
 //! Rate limit on failed authentication attempts: a leaky bucket per client address.
 //!
-//! An address that overflows its bucket is locked out for a while. Its passwords are then refused without
-//! being compared, because a correct one would otherwise stand out. A repeated wrong password does not count:
-//! it tells a guesser nothing new, and it is what a client with an outdated configuration sends.
+//! An address that overflows its bucket is locked out for a while. All its passwords are then refused, even
+//! correct ones, because a different reply would show a guesser that it has found the password. A repeated
+//! wrong password does not count: it reveals nothing new to a guesser, and it is what a client with an
+//! outdated configuration sends.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

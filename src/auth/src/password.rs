@@ -1,7 +1,7 @@
 //! The hashes of passwords, and the generated passwords of tokens.
 //!
-//! The hash is an unsalted SHA-256, because the rule `#hash` of Redis's ACL files is. That protects a
-//! generated password, but not a weak one.
+//! The hash is an unsalted SHA-256, because that is what the rule `#hash` in Redis's ACL files contains.
+//! Such a hash protects a long random password, but a weak password can be found from it by brute force.
 //!
 //! The text of a token is `qrt_<id>_<secret>`. The id has 16 hexadecimal digits and identifies the user, so
 //! that the token alone authenticates. The secret has 32 random bytes in base64url.
@@ -25,7 +25,7 @@ pub fn new_token(id: u64, secret: &[u8; TOKEN_SECRET_BYTES]) -> Secret {
     Secret::new(format!("{TOKEN_PREFIX}{id:016x}_{}", BASE64_URL.encode(secret)))
 }
 
-/// Returns the id in a password, or `None` if that does not have the form of a token.
+/// Returns the user id in a token, or `None` if `password` does not have the form of a token.
 pub(crate) fn token_id(password: &[u8]) -> Option<u64> {
     let (id, secret) = std::str::from_utf8(password).ok()?.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
     let is_secret = BASE64_URL.decode(secret).is_ok_and(|secret| secret.len() == TOKEN_SECRET_BYTES);

@@ -1,11 +1,13 @@
-//! The user registry: all users of a cluster, as stored in the meta group, and who may change them.
+//! The user registry: all users of a cluster, as stored in the meta group, and the rules for changing them.
 //!
-//! A user can grant only the rights and namespaces that it holds, and cannot alter a user who holds more.
-//! Commands, keys and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant any
-//! of them.
+//! Changes are made on behalf of a calling user. The caller can grant only the rights (`admin`, `metrics`,
+//! `replicate`) and namespaces that it holds, and cannot alter a user who holds more. Permissions for
+//! commands, keys and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant
+//! any of them. A node also adds the users of its configuration when it starts: see `seed` and
+//! `reconfigure`.
 //!
-//! An expired token stays until its name or its capacity is needed. It grants nothing, so any caller's change
-//! may then delete it.
+//! A token is a user with a generated password. An expired token stays until a new user needs its name or
+//! its space in the registry. It grants nothing, so any caller's change may then delete it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,7 +20,7 @@ use crate::user::{DEFAULT_USER, User};
 /// All users, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRegistry {
-    /// It lacks `default` until that is first changed.
+    /// The user `default` is stored here only once it has been changed.
     users: BTreeMap<String, User>,
     /// Whether the users of a node's configuration have been added.
     is_seeded: bool,
@@ -43,8 +45,8 @@ pub enum RegistryError {
 
 /// The two clocks that must agree before an expired token is deleted.
 ///
-/// The wall clock decides whether a token is accepted, but it can jump, and a deletion cannot be undone. The
-/// cluster time ignores such a jump.
+/// The wall clock is enough to refuse a token, but it can jump, and a deletion cannot be undone. The
+/// cluster time, which is the meta group's replicated clock, ignores such a jump.
 #[derive(Debug, Clone, Copy)]
 pub struct ExpiryClocks {
     /// This node's wall clock, in ms since 1970.
@@ -66,8 +68,8 @@ impl UserRegistry {
         self.users.values()
     }
 
-    /// Returns the users that belong in an ACL file. That cannot express an expiry or a rate limit, and
-    /// loading such a user would lift them.
+    /// Returns the users that belong in an ACL file. Users with an expiry time or a rate limit are left
+    /// out: the file cannot express either, so loading it would lift these limits.
     pub fn for_file(&self) -> impl Iterator<Item = &User> {
         self.stored().filter(|user| user.expires_ms.is_none() && user.operations_per_second.is_none())
     }
@@ -84,19 +86,20 @@ impl UserRegistry {
         users.into_values().collect()
     }
 
-    /// Returns the user to which the next rules for this name apply, if there is one. The first change of
-    /// `default` starts without rights, so that neither a password nor `+@all` implies them.
+    /// Returns a copy of the user `name`, to which `caller` can apply rules, or `None` if there is no such
+    /// user. An unchanged `default` is returned without its rights, so that setting a password or `+@all`
+    /// does not implicitly grant them.
     ///
     /// # Errors
-    /// If the user holds more than `caller`. That is checked before any rule is applied, because the error of
-    /// a rule such as `<password` would reveal whether the password is right.
+    /// If the user holds more than `caller`. That is checked before any rule is applied, because the error
+    /// of a rule such as `<password` would reveal whether the password is right.
     pub fn to_change(&self, caller: &User, name: &str) -> Result<Option<User>, RegistryError> {
         self.check_may_alter(caller, name)?;
         Ok(self.get(name).cloned().or_else(|| (name == DEFAULT_USER).then(User::redis_default)))
     }
 
-    /// Deletes the expired token, if any, that stands in the way of a new user with this name: the one that
-    /// has the name, or else the one that expired first, if the registry is full.
+    /// Prepares for a new user `name` by deleting an expired token, if necessary: the token with that name
+    /// or, if the registry is full, the token that expired first.
     pub fn reclaim_for(&mut self, name: &str, now: ExpiryClocks) {
         match self.get(name) {
             Some(user) if now.is_past_expiry_of(user) => drop(self.users.remove(name)),
@@ -167,9 +170,9 @@ impl UserRegistry {
         Ok(())
     }
 
-    /// Adds the users of a configuration, unless that has happened before. It replaces no user. An unchanged
-    /// `default` is seeded at any time, so that a password that is configured later does not leave the
-    /// cluster open.
+    /// Adds the users of a node's configuration, unless the registry has been seeded before. No stored user
+    /// is replaced. An unchanged `default` is added even after the first seeding, so that a password that
+    /// is configured later does not leave the cluster open.
     pub fn seed(&mut self, users: &[User]) {
         let was_seeded = std::mem::replace(&mut self.is_seeded, true);
         for user in users.iter().filter(|user| !was_seeded || user.name() == DEFAULT_USER) {
@@ -177,11 +180,13 @@ impl UserRegistry {
         }
     }
 
-    /// Applies the differences between a node's `configured` users and the [fingerprints](User::fingerprint)
-    /// that they had at its `previous` start. Unless the node `is_alone`, a user changes only if it is still
-    /// as it was then.
+    /// Applies the edits to a node's `configured` users since its last start. `previous` has the
+    /// [fingerprints](User::fingerprint) that they had at that start, and `is_alone` means that the cluster
+    /// has only this node. In a larger cluster, a stored user is updated only if it still has its previous
+    /// fingerprint, which means that nothing else has changed it since.
     ///
-    /// The user `default` never loses its password, because the cause may be a missing variable.
+    /// The user `default` never loses its password in this way, because the cause may be a missing
+    /// environment variable.
     pub fn reconfigure(&mut self, previous: &BTreeMap<String, String>, configured: &[User], is_alone: bool) {
         self.is_seeded |= !configured.is_empty();
         for user in configured {

@@ -1,4 +1,5 @@
-//! The errors of ACL rules. Those that Redis has too have its texts, which clients and its tests match.
+//! The errors of ACL rules. Errors that also exist in Redis use Redis's exact text, because clients and
+//! Redis's test suite match it.
 
 use crate::limits::{RULE_BYTES_MAX, USER_NAME_BYTES_MAX, USER_RULES_MAX};
 

@@ -1,5 +1,6 @@
-//! Selectors: sets of commands, keys, channels and namespaces. A request is allowed if one selector of its
-//! user allows all of it.
+//! Selectors. As in Redis 7, a selector is one set of permissions for commands, keys and channels, to which
+//! Quorate adds namespaces. A user has one or more selectors, and a request is allowed if a single selector
+//! allows all of it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +17,7 @@ use crate::rule_error::RuleProblem;
 /// The pattern that matches everything.
 const EVERY: &str = "*";
 
-/// What the meaning of a rule depends on.
+/// The settings and names outside a rule that are needed to interpret it.
 #[derive(Clone, Copy)]
 pub struct RuleContext<'a> {
     /// Whether a new selector may use all channels, rather than none (`acl-pubsub-default`).
@@ -75,8 +76,8 @@ pub struct Selector {
     commands: CommandRules,
     keys: Vec<(Pattern, KeyAccess)>,
     channels: Vec<Pattern>,
-    /// The namespaces whose keys are allowed, each with the name by which the rule gave it, or `None` for
-    /// all. The rule follows the number, so it does not apply to a new namespace under an old name.
+    /// The namespaces whose keys are allowed, each with the name that the rule used, or `None` for all.
+    /// Access is decided by number, so the rule does not apply to a new namespace that reuses an old name.
     namespaces: Option<BTreeMap<NamespaceId, String>>,
 }
 
@@ -228,7 +229,8 @@ impl Selector {
         self.allows_namespace(namespace) && self.any_pattern(access, |glob| glob.matches(key))
     }
 
-    /// Like [`Self::allows_key`]. A fill lease has the permissions of its key.
+    /// Like [`Self::allows_key`], for a key as the state machine stores it. The internal key of a fill
+    /// lease gets the permissions of the key that it is a lease for.
     pub fn allows_stored_key(&self, access: KeyAccess, key: &Key) -> bool {
         self.allows_key(access, key.namespace() & !FILL_LEASES, key.user_key())
     }
@@ -247,8 +249,8 @@ impl Selector {
         self.channels.iter().any(|pattern| pattern.glob.matches(channel))
     }
 
-    /// Returns whether a pattern may be subscribed to. As in Redis it must equal that of a rule, unless all
-    /// channels are allowed.
+    /// Returns whether a client may subscribe to a pattern. As in Redis, the pattern must be identical to
+    /// that of a rule, unless all channels are allowed.
     pub fn allows_channel_pattern(&self, text: &[u8]) -> bool {
         self.has_all_channels() || self.channels.iter().any(|pattern| pattern.text.as_bytes() == text)
     }

@@ -10,7 +10,7 @@ use crate::password::Digest;
 use crate::rule_error::{RuleError, RuleProblem};
 use crate::selector::{KeyAccess, RuleContext, Selector, is_separator};
 
-/// The name of the user that a client has if it names none.
+/// The name of the user that a client gets if it gives no username.
 pub const DEFAULT_USER: &str = "default";
 const DEFAULT_ID: u64 = 0;
 const ROOT_ID: u64 = u64::MAX;
@@ -53,17 +53,19 @@ pub struct User {
     is_enabled: bool,
     /// The hashes of the passwords, or `None` if any password is accepted (`nopass`).
     passwords: Option<Vec<Digest>>,
-    /// The root selector, and then the others. Never empty.
+    /// The root selector, which has the rules outside parentheses, and then the others. Never empty.
     selectors: Vec<Selector>,
     rights: BTreeSet<Right>,
-    /// Whether one selector allows everything. It is stored because every command needs it.
+    /// Whether one selector allows everything. This is precomputed, because it is checked for every
+    /// command.
     is_unrestricted: bool,
     /// When the user was created, in ms since 1970.
     pub created_ms: u64,
     /// When the user expires, in ms since 1970, or `None` if it never does.
     pub expires_ms: Option<u64>,
-    /// The cluster time at which the lifetime ends, in ms, or `None` if the user never expires. It is stored
-    /// beside `expires_ms`, because the cluster time may have any offset from the wall clock.
+    /// When the user expires in cluster time (the meta group's replicated clock), in ms, or `None` if it
+    /// never does. It cannot be derived from `expires_ms`, because the cluster time may have any offset
+    /// from the wall clock.
     pub expires_cluster_ms: Option<u64>,
     /// The rate limit in operations per second, enforced per node, or `None` for no limit.
     pub operations_per_second: Option<u64>,
@@ -116,8 +118,8 @@ impl User {
         Self { name: "root".to_owned(), id: ROOT_ID, passwords: Some(vec![digest]), ..Self::open_default() }
     }
 
-    /// Applies rules in order. A selector may span several of them. After an error the user must be
-    /// discarded.
+    /// Applies rules in order. A selector in parentheses may span several elements of `rules`. After an
+    /// error the user is partly changed and must be discarded.
     ///
     /// # Errors
     /// The first invalid rule.
@@ -212,7 +214,8 @@ impl User {
         Ok(())
     }
 
-    /// Returns the same user, with the numbers that `namespace` gives the names in its `db=` rules.
+    /// Returns a copy of the user in which the names in `db=` rules are resolved to numbers again, by
+    /// `namespace`.
     pub fn with_namespaces(&self, namespace: &dyn Fn(&str) -> NamespaceId) -> Self {
         let mut user = self.clone();
         for selector in &mut user.selectors {
@@ -221,7 +224,8 @@ impl User {
         user
     }
 
-    /// Takes the place of `earlier`, with its id and the properties that no rule expresses.
+    /// Returns this user as the replacement for `earlier`. It inherits the id and the properties that no
+    /// rule can express.
     pub(crate) fn succeeding(self, earlier: &Self) -> Self {
         let Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, .. } = *earlier;
         Self { id, created_ms, expires_ms, expires_cluster_ms, operations_per_second, ..self }
@@ -237,13 +241,14 @@ impl User {
         self.id
     }
 
-    /// Returns the name under which the user's share of a resource is counted. That of `default` is empty.
+    /// Returns the name under which the user's consumption is counted, for resources that are divided among
+    /// users, such as script threads. The name for `default` is empty.
     pub fn share(&self) -> String {
         if self.id == DEFAULT_ID { String::new() } else { format!("{:016x}", self.id) }
     }
 
-    /// Returns the [share](Self::share) of a listener's connections. The root token needs to get in when they
-    /// run out.
+    /// Like [`Self::share`], for the connections of a listener. The root token gets the empty name, which
+    /// has no per-user limit, because an operator must be able to connect when connections run short.
     pub fn connection_share(&self) -> String {
         if self.id == ROOT_ID { String::new() } else { self.share() }
     }
@@ -311,8 +316,9 @@ impl User {
 
     /// Returns the namespaces to which the user is limited, or `None` if it has no limit.
     ///
-    /// A selector without a `db=` rule lifts the limit of the others only if it has keys. Otherwise the empty
-    /// root selector would lift it for every user whose rules are all in parentheses.
+    /// A selector without a `db=` rule makes the user unlimited only if it allows some keys. Otherwise
+    /// every user whose rules are all in parentheses would be unlimited, because of its empty root
+    /// selector.
     pub fn namespaces(&self) -> Option<BTreeSet<NamespaceId>> {
         let mut limit: Option<BTreeSet<NamespaceId>> = None;
         for selector in &self.selectors {
