@@ -1,8 +1,9 @@
-//! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications.
+//! The command metadata reported by `COMMAND INFO`: flags, ACL categories, tips and key specifications. ACL
+//! checks use it too.
 //!
-//! It covers every Redis 7.4 command, supported or not. Key positions do not depend on the server, and
-//! clients and proxies use them for routing. The metadata of a command on one collection follows from its row
-//! in the command table. That of the others is in an embedded table.
+//! It covers every Redis 7.4 command, supported or not, because clients and proxies route by the key
+//! positions, which are the same for every server. For a command on a single collection, the metadata is
+//! derived from the command table in `planners`. For all other commands it is read from `command_info.tsv`.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -38,7 +39,7 @@ pub struct CommandInfo {
     pub keys: Vec<KeySpec>,
 }
 
-/// A Redis key specification: one run of keys among a command's arguments.
+/// A Redis key specification, which locates one sequence of keys among a command's arguments.
 #[derive(Debug, PartialEq, Eq)]
 pub struct KeySpec {
     /// Where the keys start.

@@ -18,10 +18,11 @@ pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same s
 pub const NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 /// The error of a node that is still starting.
 pub const LOADING: &str = "LOADING Quorate is loading the dataset in memory";
-/// The reply to `PING` on a node that has been able to serve none of the data groups for the request timeout.
+/// The reply to `PING` on a node that has been unable to serve any data group for as long as the request
+/// timeout.
 pub const UNAVAILABLE: &str =
     "LOADING Quorate is temporarily unavailable: this node reaches no majority of any data group";
-/// The error for a command that timed out without any effect, or whose keys were locked or migrating.
+/// The error for a command that had no effect, because it timed out, or its keys were locked or migrating.
 pub(crate) const NOT_EXECUTED: &str = "TRYAGAIN The command was not executed";
 /// The error for a write whose group became unavailable before it reported the result.
 const UNCONFIRMED: &str = "UNKNOWN The write was not confirmed in time, and may have happened";
@@ -53,10 +54,11 @@ pub fn is_unknown(reply: &Value) -> bool {
     matches!(reply, Value::Error(text) if text.starts_with("UNKNOWN "))
 }
 
-/// Converts the error for a command that an unavailable group did not execute to `LOADING`, which standalone
-/// clients treat as temporary. Returns `None` for any other error.
+/// Converts the error for a command that an unavailable group did not execute to `LOADING`, which
+/// standalone clients treat as temporary. Returns `None` for any other error.
 ///
-/// This compares more than the code, because a script can return any code after it has changed keys.
+/// The message is compared as well as the error code, because a script can return any code after it has
+/// changed keys, and a retry would then not be safe.
 pub fn as_loading(error: &str) -> Option<Value> {
     let detail = error.strip_prefix(NOT_SERVED).or_else(|| error.strip_prefix(NOT_EXECUTED))?;
     Some(Value::Error(format!("LOADING Quorate is temporarily unavailable{detail}")))
@@ -76,8 +78,8 @@ pub fn is_wrong_type(reply: &Value) -> bool {
 /// Reconstructs the error from which [`to_reply`] has built this text, as far as the text allows.
 /// Returns `None` if the command itself is at fault.
 pub fn from_reply(text: &str) -> Option<Error> {
-    // The beginning and the end of each text. A script can return any code after it has changed keys, so a
-    // code alone does not suffice for a kind that invites a retry.
+    // The prefix and suffix by which each kind is recognized. For a kind that invites a retry, the error
+    // code alone is not enough, because a script can return any code after it has changed keys.
     const KINDS: [(&str, &str, ErrorKind); 12] = [
         (UNCONFIRMED, "", ErrorKind::Timeout),
         ("UNKNOWN ", "", ErrorKind::Internal),

@@ -17,8 +17,8 @@ pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
 /// (`proto-max-bulk-len`). An argument longer than a value may be is discarded as it arrives, and the command
 /// is refused.
 pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
-/// Returns the most bytes of one command of the Redis protocol, if values have up to `value_bytes_max`. A low
-/// value limit does not lower it.
+/// Returns the maximum size of one Redis command in bytes, if values have up to `value_bytes_max`. A value
+/// limit below `VALUE_BYTES_CEILING` does not lower the result.
 pub(crate) const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
     let ceiling = quorate_primitives::limits::VALUE_BYTES_CEILING;
     (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
@@ -28,8 +28,9 @@ pub(crate) const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
 pub const RESP_STEP_REPLIES_BYTES_MAX: usize = 2 * quorate_primitives::limits::REPLY_BYTES_MAX;
 /// Maximum number of wildcards (`*`, `?` and `[…]`) in a glob pattern.
 pub const GLOB_WILDCARDS_MAX: usize = 4096;
-/// Maximum bytes that the piece of a glob pattern between two `*` may match if it has `?` or `[…]`. Searching
-/// for such a piece takes a 64th of this many steps for each byte of the string.
+/// Maximum length of a piece of a glob pattern that lies between two `*` and contains `?` or `[…]`, in
+/// bytes matched. The search for such a piece costs its length divided by 64 in steps for each byte of the
+/// string.
 pub const GLOB_SEARCHED_BYTES_MAX: usize = 1024;
 /// How long a command may wait for a lock or a fill lease, and how long a fill lease may last, in ms.
 pub const WAIT_MS_MAX: u64 = 60_000;

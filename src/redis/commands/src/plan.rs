@@ -1,5 +1,6 @@
-//! Command plans: the reads or writes that a command needs, derived from its arguments alone, and a function
-//! that builds the reply from their results. This module is pure; the executor runs the plans.
+//! Command plans: the reads or writes that a command needs, derived from its arguments alone, and a
+//! function that builds the reply from their results. A plan only describes operations on the store (the
+//! replicated state machine). The executor in `quorate-redis-server` performs them.
 //!
 //! The reply builder is called only if every operation of the plan succeeded. Otherwise the reply is the
 //! error, which starts with `UNKNOWN` if another part of the same write may have been applied.
@@ -52,8 +53,9 @@ pub enum Plan {
     },
     /// Applies store commands, in order.
     Write {
-        /// One or more commands, possibly for several groups. They are applied in parts if they are too many
-        /// for a transaction. Changes that must always be atomic form a single command, such as a `Txn`.
+        /// One or more commands, possibly for several groups. If they are too many for one transaction,
+        /// they are applied in several. Changes that must always be atomic therefore form a single command,
+        /// such as a `Txn`.
         commands: Few<Command>,
         /// Builds the command's reply from the results of the writes.
         builder: WriteReplyBuilder,
@@ -78,7 +80,8 @@ pub enum WaitPlan {
 }
 
 impl WaitPlan {
-    /// Returns how long the command may wait. A command that has already waited for a while reduces it.
+    /// Returns how long the command may wait. The executor reduces this by the time that the command has
+    /// already waited.
     pub fn wait_mut(&mut self) -> &mut Duration {
         match self {
             Self::Lock(_, wait) | Self::Fill(FillPlan { wait, .. }) => wait,
@@ -86,8 +89,8 @@ impl WaitPlan {
     }
 }
 
-/// A read that acquires the key's fill lease unless it finds a fresh value. A hit is batched like any other
-/// read.
+/// A read that acquires the key's fill lease, the exclusive right to fetch the key from the origin, unless
+/// it finds a fresh value. A hit is batched like any other read.
 #[derive(Debug)]
 pub struct FillPlan {
     /// The key to read.
@@ -181,8 +184,8 @@ pub struct Applied {
 type ReadReplyFn = dyn FnOnce(&Context, &mut [ReadResult]) -> Value + Send;
 type WriteReplyFn = dyn FnOnce(&Context, Few<Applied>) -> Value + Send;
 
-/// Builds the reply to a read from one [`ReadResult`] per key, in plan order. They are large, so it borrows
-/// them.
+/// Builds the reply to a read from one [`ReadResult`] per key, in plan order. The results are borrowed,
+/// because they are too large to move cheaply.
 pub struct ReadReplyBuilder(Box<ReadReplyFn>);
 
 /// Builds the reply to a write from one [`Applied`] per command, in plan order.

@@ -1,4 +1,5 @@
-//! Helpers shared by the planners: argument parsing, plan construction and Redis's error replies.
+//! Helpers shared by the planners, which translate Redis commands into reads and writes of the replicated
+//! state machine: argument parsing, plan construction and Redis's error replies.
 
 use std::ops::RangeInclusive;
 
@@ -106,8 +107,8 @@ pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value +
     read_part(key, ValuePart::Full, string_reply)
 }
 
-/// Plans a read of the keys in `args`. `builder` gets a result for each, in which a key above the length
-/// limit is missing.
+/// Plans a read of the keys in `args`. `builder` gets one result for each argument. A key above the length
+/// limit is not read, and its result says that it does not exist.
 pub(super) fn read_keys(
     context: &Context,
     args: &[Bytes],

@@ -1,4 +1,5 @@
-//! Plans that combine several store commands into one atomic transaction.
+//! Plans that combine several state machine commands into one transaction (`Txn`). Redis commands such as
+//! `GETDEL` and `GETEX` need this to read a key and change it atomically.
 
 use quorate_primitives::key::Key;
 use quorate_primitives::limits::REPLY_BYTES_MAX;
@@ -23,8 +24,8 @@ pub(super) fn read_string_then(
     read_then(key, ValuePart::Full, Condition::StringOrAbsent, require_string(command), to_reply)
 }
 
-/// Adds the condition that the key is not a collection, unless the command already has a condition. Inside
-/// `MULTI`, nothing else checks the type.
+/// Adds the condition that the key is not a collection, unless the command already has a condition. The
+/// command needs this condition of its own, because nothing else checks the type inside `MULTI`.
 fn require_string(mut command: Command) -> Command {
     let condition = match &mut command {
         Command::Set(set) => &mut set.condition,

@@ -1,5 +1,9 @@
-//! The `CACHE.*` commands on keys: fill leases against cache stampedes, negative caching and idempotent
-//! writes. They mirror the HTTP API (`docs/guides/read-through.md`).
+//! The `CACHE.*` commands on keys. They mirror the HTTP API (`docs/guides/read-through.md`), and provide:
+//! - Fill leases against cache stampedes. Of the clients that miss a key, one gets a *fill token* and with
+//!   it the exclusive right to fetch the value from the origin database. Any write to the key revokes the
+//!   token.
+//! - Negative caching, which records that a key does not exist at the origin (`CACHE.ABSENT`).
+//! - Idempotent writes (`CACHE.ONCE`).
 
 use std::time::Duration;
 
@@ -188,8 +192,8 @@ fn once(context: &Context, args: &[Bytes]) -> PlanResult {
         )));
     }
     let unsupported = || Value::err("CACHE.ONCE takes a simple write command, such as INCR or LPUSH");
-    // The stored reply to a lock or a fill could be outdated, and slow planning must not happen on the event
-    // loop.
+    // Lock and cache commands are refused, because their stored reply could be outdated when a retry
+    // receives it. Commands that are slow to plan are refused, because this planner runs on the event loop.
     let is_simple =
         |spec: &Spec| !["cache", "locks"].contains(&spec.group) && !spec.has(Property::SlowToPlan);
     let nested = super::find(command_name)

@@ -115,9 +115,9 @@ fn restore(context: &Context, args: &[Bytes]) -> PlanResult {
 /// times.
 fn set_with_unix_field_expiry_times(mut set: Set) -> Result<Command, Value> {
     let Some(earliest_ms) = set.content.field_expiry_time() else { return Ok(Command::Set(set)) };
-    // `Set` takes TTLs, but only the leader's clock can convert Unix times. The earliest field
-    // therefore gets a TTL of 1 ms, and the second command moves all expiry times to their Unix
-    // times.
+    // `Set` takes the fields' expiry times as TTLs, but only the leader's clock can convert Unix times to
+    // TTLs. So the times are first shifted until the earliest field has a TTL of 1 ms. A second command,
+    // `halign`, then shifts them all so that the earliest field expires at its Unix time.
     set.content.shift_field_expiry_times(1 - earliest_ms.cast_signed());
     let align =
         OnCollection { key: set.key.clone(), call: call("halign", vec![format!("@{earliest_ms}").into()])? };

@@ -101,14 +101,15 @@ impl Glob {
         matches!(&self.segments[..], [_, .., last] if last.len == 0) && self.matches(prefix)
     }
 
-    /// Returns the most memory that the parsed form of a pattern needs, in bytes.
+    /// Returns an upper bound on the memory that the parsed form of a pattern needs, in bytes.
     pub fn bytes_max(pattern: &[u8]) -> usize {
         let wildcards = pattern.iter().filter(|byte| b"*?[".contains(byte)).count().min(GLOB_WILDCARDS_MAX);
         // A vector may have twice the capacity that it uses.
         2 * (pattern.len() + (wildcards + 1) * size_of::<GlobSegment>())
     }
 
-    /// Returns the most steps that [`Self::matches`] needs beyond comparing the two ends of `text`.
+    /// Returns an upper bound on the steps that [`Self::matches`] needs beyond comparing the two ends of
+    /// `text`.
     pub fn search_steps(&self, text: &[u8]) -> usize {
         let Some((middle, rest)) = self.match_ends(text) else { return 0 };
         let steps_per_byte = middle.iter().map(GlobSegment::steps_per_byte).max().unwrap_or(0);

@@ -70,7 +70,8 @@ fn deleted(applied: Few<Applied>) -> Value {
     Value::count(count)
 }
 
-/// A read of the metadata alone is not an access, so `TOUCH` reads the value unless it has any bytes.
+/// Plans `TOUCH`. A read of the metadata alone does not count as an access to the key. `TOUCH` therefore
+/// requests the value, but with a size limit of 0 bytes, so that none is transferred.
 fn touch(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(exists(context, args)?.with_part(ValuePart::UpTo(0)))
 }

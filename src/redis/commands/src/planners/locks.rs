@@ -1,7 +1,8 @@
 //! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fencing tokens, like `/v1/locks` over HTTP.
 //!
-//! The rows declare the lock's name as the key, so that cluster clients can route the commands. The stored
-//! key has a prefix, and permissions are checked for that key.
+//! The command specs declare the lock's name as the key, so that cluster clients can route the commands.
+//! The lock is really stored under its name with a prefix, and permissions are checked for that prefixed
+//! key.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! Planners for the Redis data commands: each converts arguments into a [`Plan`](crate::plan::Plan), and the
-//! plan's results into a reply.
+//! Planners for the Redis data commands: each converts arguments into a [`Plan`](crate::plan::Plan), and
+//! the plan's results into a reply.
 //!
-//! Planners are pure, like the store: they use no clock, socket or cluster state. Semantics, replies and
-//! error texts are those of Redis 7.0. Differences are recorded in the command's [`Spec`](spec::Spec), from
-//! which `docs/reference/redis-compatibility.md` is generated.
+//! A plan consists of reads and commands for the *store*, the replicated state machine. Like the store,
+//! planners are pure functions: they use no clock, socket or cluster state. Semantics, replies and error
+//! texts are those of Redis 7.0. Differences are recorded in the command's [`Spec`](spec::Spec), from which
+//! `docs/reference/redis-compatibility.md` is generated.
 
 mod append_setrange_setbit;
 pub mod args;

@@ -59,8 +59,9 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
     let expiry = options.expiry(context, "msetex")?;
     let condition = options.condition;
 
-    // Each write repeats the condition, so that `NX` creates distributed locks as in `SET`. A second write of
-    // the same key would fail that condition, so only its last value is written.
+    // Each write repeats the condition, although the transaction checks it too. A conditional write gets no
+    // TTL jitter, so `NX` can create a lock with an exact TTL, as in `SET`. A second write of the same key
+    // would fail the condition, so only the last value of each key is written.
     let mut seen = BTreeSet::new();
     let mut commands = Vec::new();
     for [name, bytes] in pairs.as_chunks::<2>().0.iter().rev() {

@@ -172,7 +172,8 @@ pub(super) fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: C
 
 /// Like [`write_command`], for a write that depends on the current value.
 fn compare_command(key: Key, value: Bytes, expiry: Expiry, only: ValueCondition) -> Command {
-    // Any condition disables the TTL jitter.
+    // The write gets a condition, because any condition disables the namespace's TTL jitter. The key may be
+    // a lock, which needs its exact TTL.
     let set = Set { key, value, content: Content::Octets, expiry, condition: Condition::StringOrAbsent };
     Command::CompareAndSet(CompareAndSet { only, set: Box::new(set) })
 }

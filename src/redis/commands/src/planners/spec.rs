@@ -20,8 +20,8 @@ pub struct Spec {
     pub flags: &'static [&'static str],
     /// The positions of the command's key arguments.
     pub keys: KeyPositions,
-    /// Redis's flags for the only key, such as `access`. If `None`, `COMMAND INFO` does not follow from this
-    /// spec, and the server has it in a table.
+    /// Redis's flags for the command's only key, such as `access`. If they are given, the reply to
+    /// `COMMAND INFO` is derived from this spec. If `None`, it comes from `command_info.tsv`.
     pub key_flags: Option<&'static [&'static str]>,
     /// Redis's command tips, if there are `key_flags`.
     pub tips: &'static [&'static str],
@@ -54,8 +54,8 @@ pub enum Property {
     /// The command changes connection state that later commands depend on. If it is rejected for a transient
     /// reason, the connection is closed.
     Stateful,
-    /// The command is exempt from the argument limit of server commands, because its cost is linear in the
-    /// number of arguments.
+    /// The command is exempt from the limit on the number of arguments of server commands, because each
+    /// further argument costs little.
     UnlimitedArgs,
     /// The command may change keys that are not among its arguments.
     WritesAnyKey,
@@ -63,18 +63,21 @@ pub enum Property {
     WritesOtherDatabase,
     /// The command may write to the meta group.
     WritesMetaGroup,
-    /// The write may be acknowledged before it is applied, if replication is asynchronous.
+    /// The write may be acknowledged before it is applied, in a namespace whose replication mode is
+    /// `async`.
     AsyncAck,
-    /// The command fetches missing keys from the origin, in a namespace with a loader.
+    /// If the namespace has a read-through loader, the command fetches missing keys from the origin
+    /// database.
     ReadThrough,
-    /// The read's cost is proportional to its reply, which the reply budget limits. Like a `fast` read, it
-    /// may therefore go through the log with the writes of its pipeline.
+    /// The read's cost is proportional to its reply, whose size is limited. Like a `fast` read, it is
+    /// therefore cheap enough to go through the Raft log with the writes of its pipeline.
     RangeRead,
     /// Planning the command can take as long as decoding the largest value, even if the request is short.
     SlowToPlan,
     /// Building the reply encodes the whole value of the key.
     EncodesValue,
-    /// The reply reveals values, although the flags of the key in Redis and Valkey do not say so.
+    /// The reply reveals values, although the key flags of Redis and Valkey do not say so. The ACL check
+    /// therefore requires permission to read the key.
     RevealsValue,
     /// The command affects or reveals all databases, so a user that is limited to some may not run it. For
     /// example, a low `maxmemory` evicts every key.
@@ -199,7 +202,8 @@ impl Spec {
         DataCommand { spec: self, planning: Planning::Planner(planner) }
     }
 
-    /// Creates a data command whose arguments go unchanged to a collection command of the store.
+    /// Creates a data command whose arguments go unchanged to a collection command of the store (the
+    /// replicated state machine).
     pub(super) const fn on_collection(self, stored: &'static CollectionCommand) -> DataCommand {
         DataCommand { spec: self, planning: Planning::Stored(stored) }
     }
@@ -291,8 +295,8 @@ impl DataCommand {
         }
     }
 
-    /// Plans the read of a single key above the length limit, which is never stored, as the read of a missing
-    /// key.
+    /// Plans a read whose only key exceeds the length limit. Such a key is never stored, so the reply is
+    /// that for a missing key.
     fn plan_overlong_read(&self, context: &Context, args: &[Bytes]) -> Option<Plan> {
         // The key does not affect the reply, so any valid one can stand in for it.
         let renamed = [&[Bytes::new()][..], &args[1..]].concat();

@@ -32,8 +32,9 @@ const MODULE_PREFIXES: [&str; 10] =
 pub const EMPTY_CATEGORIES: [&str; 9] =
     ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 
-/// Returns whether a lower-case name is that of a command or subcommand of Redis or Valkey of which Quorate
-/// knows nothing else. A configuration may name it, which has no effect.
+/// Returns whether a lower-case name is a command or subcommand of a newer Redis or Valkey, which Quorate
+/// knows only by name. A configuration may contain such a name, for example in an ACL rule, where it has no
+/// effect.
 pub fn is_newer_command(name: &str) -> bool {
     NEWER_COMMANDS.split_whitespace().any(|newer| newer == name)
         || MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))

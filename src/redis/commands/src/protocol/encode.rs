@@ -84,7 +84,8 @@ pub fn put(out: &mut BytesMut, value: &Value, protocol: RespVersion) {
     }
 }
 
-/// Encodes a large reply piece by piece, to the same bytes as [`put`], and frees its elements along the way.
+/// Encodes a large reply piece by piece, so that the whole encoding never has to be in memory. The output
+/// is the same as that of [`put`]. Elements are freed once they are encoded.
 #[derive(Debug, Default)]
 pub struct PieceEncoder {
     protocol: RespVersion,
@@ -111,8 +112,9 @@ impl PieceEncoder {
         self.pending.is_empty()
     }
 
-    /// Continues with the elements of `part`, a part of an aggregate. For the first part, `total` is the
-    /// number of elements in all parts, and the aggregate's header is appended to `out`.
+    /// Queues the elements of `part` for encoding. This is for an array, set or map whose elements arrive
+    /// in several parts. For the first part, `total` is the number of elements in all parts, and the header
+    /// is appended to `out`.
     pub fn add_part(&mut self, out: &mut BytesMut, part: Value, total: Option<usize>) {
         let is_resp3 = self.protocol == RespVersion::Resp3;
         let of_pairs =

@@ -140,7 +140,8 @@ impl Value {
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => pairs
                 .iter()
                 .try_for_each(|(key, value)| key.charge(budget).and_then(|()| value.charge(budget))),
-            // A double is a score, which always accompanies a member. As in the store, it is free.
+            // A double is a score, which always accompanies a member that is charged. The state machine
+            // does not charge scores either.
             Self::Double(_) => Ok(()),
             Self::Simple(_) | Self::Int(_) | Self::Null | Self::NullArray | Self::Bool(_) => budget.charge(0),
         }

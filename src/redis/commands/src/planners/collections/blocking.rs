@@ -1,5 +1,6 @@
-//! Planners for blocking commands. They plan a single attempt; the connection does the waiting. Inside
-//! `MULTI` and scripts, these commands never block.
+//! Planners for blocking commands such as `BLPOP`. A plan makes a single attempt without blocking. If it
+//! finds nothing, the connection waits and tries again. Inside `MULTI` and scripts, these commands never
+//! block.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! The rows of the command table for the hash, list, set and sorted set commands that need no planner,
-//! because the store has a command of the same name. rustfmt skips the tables, because it would spread each
-//! row over five lines.
+//! The rows of the command table for the hash, list, set and sorted set commands that need no planner. The
+//! state machine has a command of the same name for each, which gets the arguments unchanged. `row.rs`
+//! explains the columns.
+//!
+//! rustfmt skips the tables, because it would spread each row over five lines.
 
 use super::super::spec::DataCommand;
 use super::row::Cost::{Fast, Range, Slow};

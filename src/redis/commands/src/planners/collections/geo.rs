@@ -68,7 +68,8 @@ fn geoadd(context: &Context, args: &[Bytes]) -> PlanResult {
     plan("zadd", context, &command_args)
 }
 
-/// Plans `GEORADIUS` and its variants. The store parses the options; only the destination key is needed here.
+/// Plans `GEORADIUS` and its variants. The state machine's `geoquery` command parses the options, so only
+/// the destination key is extracted here.
 fn georadius(context: &Context, name: &'static str, args: &[Bytes]) -> PlanResult {
     let ([key], arguments) = at_least(args)?;
     let search = [&[key.clone(), Bytes::from_static(name.as_bytes())], arguments].concat();
@@ -98,8 +99,9 @@ fn geosearchstore(_: &Context, args: &[Bytes]) -> PlanResult {
     ))
 }
 
-/// Plans a search that runs on one node, outside the log. Distances use the platform's trigonometric
-/// functions, so replicas could compute different results.
+/// Plans a search whose result is stored in `target`. The search is a read on one node, and only its result
+/// goes through the Raft log. Distances use the platform's trigonometric functions, so replicas that each
+/// ran the search could get different results.
 fn search_and_store(target: Bytes, search: Vec<Bytes>) -> Plan {
     StepsPlan::plan(move |call| {
         let found = strings(call("geoquery", search)?);

@@ -1,6 +1,8 @@
 //! Hash field expiry: the `HEXPIRE` and `HTTL` families, `HPERSIST`, `HGETEX`, `HSETEX` and `HGETDEL`.
 //!
-//! The options are parsed here, because the range of an expiry time depends on the wall clock.
+//! Most collection commands leave parsing to the store (the replicated state machine). These parse their
+//! options here, because the valid range of an expiry time depends on the wall clock, which the store
+//! cannot read.
 
 use bytes::Bytes;
 use quorate_primitives::Few;
@@ -250,7 +252,8 @@ fn plan_error(context: &Context, name: &Bytes, error: Value) -> PlanResult {
     }))
 }
 
-/// Returns an expiry time as an argument for the store.
+/// Parses an expiry time, and formats it as an argument for the store: a TTL in ms, or `@` and a Unix time
+/// in ms.
 fn parse_expiry(
     context: &Context,
     format: ExpiryFormat,

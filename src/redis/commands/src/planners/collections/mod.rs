@@ -1,7 +1,9 @@
 //! Planners for hashes, lists, sets, sorted sets and streams.
 //!
-//! Commands on a single collection are implemented in the store, because they run when the group applies its
-//! log, so most are only described here. Commands on several collections are composed of them.
+//! Commands on a single collection are implemented in the store (the replicated state machine), because
+//! they run when a group applies its log. For most of them, this module only has a row in the command table
+//! and passes the arguments on. Commands on several collections are composed of such single-collection
+//! commands.
 
 mod blocking;
 mod command_table;

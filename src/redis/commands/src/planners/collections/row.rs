@@ -1,7 +1,8 @@
-//! The row of a Redis command on one collection.
+//! `Row`, a builder for the command table's entry of a Redis command on one collection.
 //!
-//! The row states only what the store's command does not. Whether the command writes, and whether it needs
-//! memory, is taken from the store at compile time. `COMMAND INFO` is derived from the result.
+//! Such a command is implemented by a `CollectionCommand` of the store (the replicated state machine).
+//! Whether it writes, and whether it needs memory, is taken from there at compile time, so a row states
+//! only the remaining properties. The reply to `COMMAND INFO` is derived from the finished entry.
 
 use quorate_state::collection::CollectionCommand;
 use quorate_state::command::Growth;

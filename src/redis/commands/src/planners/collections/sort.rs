@@ -216,7 +216,7 @@ fn lookup_pattern(
         return Ok(vec![None; elements.len()]);
     }
 
-    // Fetches all keys in one read.
+    // Fetch all keys in one read.
     let Value::Array(values) = call("mget", valid)? else { return Err(syntax_error()) };
     let mut values = values.into_iter();
     let field = field.map(Bytes::copy_from_slice);

@@ -302,7 +302,8 @@ pub(super) fn block_timeout(args: &[Bytes]) -> Option<Duration> {
     StreamArguments::from_args(args, true).ok()?.block
 }
 
-/// Returns the argument indexes (key, id) of each stream that a blocking `XREAD` reads from `$`.
+/// Returns the argument indexes (key, id) of each stream that a blocking `XREAD` reads from `$`. The caller
+/// replaces each `$` with the stream's current last id, so that later attempts see the entries added since.
 pub fn dollar_id_positions(frame: &[Bytes]) -> Vec<(usize, usize)> {
     let is_xread = frame.first().is_some_and(|name| is_keyword(name, "xread"));
     if !is_xread || !frame.iter().any(|id| id == "$") {
@@ -323,7 +324,8 @@ fn xread(context: &Context, args: &[Bytes]) -> PlanResult {
     let mut builders = Vec::new();
     for (key, id) in &streams {
         let planned = if id == "$" || id == ">" {
-            // `XLEN` only checks the key's type: no entry is added while `XREAD` executes.
+            // `$` means entries added from now on, so this attempt finds none, and `>` is refused below.
+            // `XLEN` is planned only to check the key's type.
             plan("xlen", context, std::slice::from_ref(key))
         } else {
             plan("xread", context, &[key.clone(), id.clone(), count.clone()])
@@ -366,7 +368,8 @@ fn xreadgroup(context: &Context, args: &[Bytes]) -> PlanResult {
     let [group, consumer] = group.ok_or_else(|| Value::err("Missing GROUP option for XREADGROUP"))?;
     let count = Bytes::from(count.to_string());
     let no_ack = Bytes::from(if no_ack { "1" } else { "0" });
-    // Each stream's command repeats the names, so the total can be far larger than the request.
+    // Each stream's command repeats the names of the group and the consumer, so the total can be far larger
+    // than the request.
     let names_bytes = (group.len() + consumer.len()).saturating_mul(streams.len());
     ReplyBudget::default().charge(names_bytes).map_err(Value::err)?;
     let mut read = ReadGroup { streams: Vec::with_capacity(streams.len()) };
@@ -391,7 +394,8 @@ fn entries_by_stream(found: Vec<(Value, Value)>) -> Value {
     if found.is_empty() { Value::NullArray } else { Value::Named(found) }
 }
 
-/// Returns the reads that show whether the command of an `XREADGROUP` would deliver nothing. See [`is_idle`].
+/// Returns reads that show whether `command`, the write of an `XREADGROUP`, would deliver nothing. If so,
+/// the caller can skip the write. See [`is_idle`].
 pub fn idle_reads(command: &Command) -> impl Iterator<Item = (Key, ValuePart)> {
     command.group_reads().iter().filter_map(|stream| {
         let command = CollectionCommand::find(b"xidle")?;

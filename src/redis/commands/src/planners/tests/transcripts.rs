@@ -14,7 +14,7 @@ fn replay(transcript: &str) {
         let expected = lines[1..].join("\n") + "\n";
         let reply = format_reply(&server.call(lines[0]));
         calls += 1;
-        // A size error continues with the limit and its setting.
+        // Quorate's error for an oversized value extends Redis's text with the limit and its setting.
         let is_extended =
             expected.ends_with("(proto-max-bulk-len)\n") && reply.starts_with(expected.trim_end());
         if reply != expected && !is_extended {

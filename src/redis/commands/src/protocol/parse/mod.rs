@@ -256,7 +256,9 @@ impl Parser {
             return incomplete_line(buffer, self.limits.line_bytes, ProtocolError::LongInline);
         };
         let line = &buffer[..end];
-        // Redis hangs after a NUL byte. Every TLS handshake contains one before any attacker-controlled data.
+        // Redis hangs after a NUL byte, so no Redis client sends one here. Every TLS handshake contains one
+        // before any attacker-controlled data, so refusing it stops a web page from injecting commands over
+        // HTTPS.
         if line.contains(&0) {
             return Err(ProtocolError::Foreign);
         }
