@@ -1,8 +1,11 @@
 //! The Lua sandbox that runs scripts, with the libraries of Redis 7.0.
 //!
 //! [`Script::parse`] reads a script and [`run`] executes it. The script reaches data only through the
-//! caller's [`ScriptHost`]. A function library is a script too: its top-level code registers the functions
-//! that calls execute. That code runs again for each call, unless the library is stateless.
+//! caller's [`ScriptHost`].
+//!
+//! A function library (`FUNCTION LOAD`) is a script too: its top-level code registers the functions that
+//! `FCALL` executes. That code runs again for each call, so that no call can leave state for the next. It
+//! is skipped only if the bytecode shows that the library cannot keep state (`library_state.rs`).
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,9 @@
-//! Decides from its bytecode whether a function library is stateless, so that a worker may reuse it.
+//! Decides from its bytecode whether a function library is stateless. A worker thread can then reuse the
+//! loaded library for many calls, instead of running its top-level code again for each.
 //!
-//! A library cannot change global variables. One call can therefore reach another only through what the
-//! top-level code has created: a local variable that a function assigns, or a mutable object such as a table.
-//! The analysis is conservative, and a library that it does not understand counts as stateful.
+//! A library cannot change global variables. One call can therefore affect another only through what the
+//! top-level code has created: a local variable that a function assigns, or a mutable object such as a
+//! table. The analysis is conservative, and a library that it does not understand counts as stateful.
 //!
 //! The format and the instructions are those of Lua 5.1 (`ldump.c`, `lopcodes.h`). The input always comes
 //! from this process's own compiler.
@@ -100,8 +101,8 @@ impl Prototype {
                 _ => return false,
             }
 
-            // Only a field of a global variable is certain not to call back into the library, as `("").gsub`
-            // could.
+            // Only a field of a global variable, such as `redis.register_function`, counts as built-in.
+            // Other functions, such as `("").gsub`, could call back into the library's code.
             let follows_global = |before: &Instruction| before.opcode == GETGLOBAL && before.a == b;
             is_builtin[a] = opcode == GETTABLE && self.code[..at].last().is_some_and(follows_global);
             at += 1;
@@ -136,7 +137,8 @@ impl BytecodeReader<'_> {
         let word = self.int()?;
         let field = |shift: u32, bits: u32| (word >> shift & ((1 << bits) - 1)) as usize;
         let instruction = Instruction { opcode: word & 63, a: field(6, 8), b: field(23, 9), c: field(14, 9) };
-        // In a huge table constructor, the next word is a number that could be mistaken for an instruction.
+        // In a huge table constructor, `SETLIST` is followed by a plain number, which could be mistaken for
+        // an instruction. Such a library is not analysed.
         (instruction.opcode != SETLIST || instruction.c != 0).then_some(instruction)
     }
 

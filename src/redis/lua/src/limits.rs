@@ -15,8 +15,8 @@ pub const SCRIPTS_COMPILED_MAX: usize = 256;
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3);
 /// Memory that Lua may keep on a thread between two scripts, in bytes.
 pub const SCRIPT_SPARE_BYTES_MAX: usize = 4 << 20;
-/// Memory up to which Lua collects its garbage to get below [`SCRIPT_SPARE_BYTES_MAX`], in bytes. A larger VM
-/// is dropped.
+/// A VM that exceeds [`SCRIPT_SPARE_BYTES_MAX`] after a script, but not this many bytes, collects its
+/// garbage to see whether it can be kept. A larger VM is dropped at once.
 pub const SCRIPT_COLLECTED_BYTES_MAX: usize = 4 * SCRIPT_SPARE_BYTES_MAX;
 /// Maximum nesting depth of the Lua tables that a script returns as its reply.
 pub const SCRIPT_DEPTH_MAX: usize = 100;

@@ -56,7 +56,8 @@ fn from_codes(call: &LuaCall) -> mlua::Result<LuaString> {
 
 /// `string.format`: calls the C version once it is certain to be quick enough.
 fn format(call: &LuaCall, original: &Function) -> mlua::Result<Value> {
-    // If parsing the long arguments meets the time limit here, it is as quick in C's `format`.
+    // Parse each long string as a number here, where the time limit is checked. If that finishes in time,
+    // C's `format` will parse the same strings about as quickly.
     for argument in call.args.iter().skip(1) {
         if matches!(argument, Value::String(text) if text.as_bytes().len() > SHORT_STRING_BYTES) {
             number(call.lua, argument)?;

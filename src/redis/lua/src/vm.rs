@@ -33,7 +33,8 @@ const SANDBOX: &str = include_str!("sandbox.lua");
 const SCRIPT_NAME: &str = "@user_script";
 /// The chunk name of a function library.
 const LIBRARY_NAME: &str = "@user_function";
-/// Lua instructions between time limit checks. Few, as one may process all of a script's memory.
+/// The number of Lua instructions between two checks of the time limit. It is low, because a single
+/// instruction may process all of a script's memory.
 const INSTRUCTIONS_PER_TIME_CHECK: u32 = 50;
 /// An upper bound on the memory that a string in a list takes besides its bytes.
 const STRING_OVERHEAD_BYTES: usize = 64;
@@ -84,7 +85,8 @@ struct Compiled<F = Function> {
     is_stateless: bool,
 }
 
-/// The memory limit of each VM, in bytes. Like the VMs, it belongs to the process.
+/// The memory limit of each VM, in bytes. It is global, because the VMs are thread-local and belong to no
+/// particular node.
 static MEMORY_LIMIT: LazyLock<AtomicUsize> =
     LazyLock::new(|| AtomicUsize::new(MemoryPlan::default().script_bytes as usize));
 
@@ -282,8 +284,9 @@ impl Vm {
         Err(function_library::registration_error(reason))
     }
 
-    /// Under a memory limit, mlua makes each allocation a protected call, which costs several times as much.
-    /// The limit is therefore lifted for strings that cannot reach it.
+    /// Builds the tables `KEYS` and `ARGV`. Under a memory limit, mlua makes each allocation a protected
+    /// call, which costs several times as much. The limit is therefore lifted meanwhile if the strings are
+    /// too small to reach it.
     fn keys_and_arguments(&self, call: &ScriptCall) -> mlua::Result<(Option<Table>, Option<Table>)> {
         let strings = call.keys.iter().chain(&call.arguments);
         if strings.map(|string| STRING_OVERHEAD_BYTES + string.len()).sum::<usize>() <= SCRIPT_SPARE_BYTES_MAX
