@@ -1,15 +1,16 @@
-//! State of a blocking command such as `BLPOP`.
+//! The state of a blocking command such as `BLPOP`, between its attempts.
 //!
-//! The command is attempted immediately, and again whenever one of its keys may have an element. It finishes
-//! when an attempt succeeds or its timeout expires. Nothing is popped between an empty attempt and the
-//! timeout reply, so no element is lost.
+//! The executor attempts the command immediately, and again whenever one of its keys may have an element.
+//! In between, the connection waits in `BlockedCommand::wait`. The command finishes when an attempt
+//! succeeds or its timeout expires. Nothing is popped between an empty attempt and the timeout reply, so no
+//! element is lost.
 //!
-//! Clients that pop from the same keys with the same command are interchangeable, so only the longest-waiting
-//! ones are *active*: they wait at the leader, and retry after a leader change. The others queue until an
-//! active one finishes.
+//! Clients that pop from the same keys with the same command are interchangeable, so only the
+//! longest-waiting ones are *active*: they wait at the group's leader, and retry after a leader change. The
+//! others queue on this node until an active one finishes.
 //!
 //! `WAIT`, `SHUTDOWN` and the commands that [wait for a lock or a fill lease](crate::waiting) block in the
-//! same way, but on [something else](Awaited) than elements.
+//! same way, but wait for [other events](Awaited).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,8 @@ use crate::limits::BLOCKED_CLIENTS_ACTIVE_MAX;
 /// A command's name, its consumer group if it has one, and its keys.
 type QueueId = (&'static str, Bytes, Vec<Key>);
 
-/// The queues of blocked clients, each with its permits to be active and its number of clients.
+/// The queues of blocked clients. Each has a semaphore, whose permits make a client active, and the number
+/// of its clients.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedQueues(Mutex<BTreeMap<QueueId, (Arc<Semaphore>, usize)>>);
 
@@ -101,7 +103,7 @@ fn queue_of(spec: &Spec, frame: &Frame, keys: &[Key]) -> Option<QueueId> {
 pub(crate) enum Awaited {
     /// An element in one of its keys.
     Elements,
-    /// That the count of followers reaches a number.
+    /// For `WAIT`: at least this many followers have the connection's writes.
     Followers(FollowerCount, usize),
     /// The end of the node's shutdown, which closes the connection.
     Shutdown,
@@ -109,7 +111,8 @@ pub(crate) enum Awaited {
     Lock(Box<LockWaiter>),
     /// The end of another client's fill lease for this key.
     FillLease(Key, Box<LockWaiter>),
-    /// Only the check that the client is still connected, before another attempt at a lock or a fill lease.
+    /// Nothing. The command blocks only so that the connection checks that its client is still there,
+    /// before another attempt at a lock or a fill lease.
     NextAttempt,
 }
 
@@ -255,8 +258,8 @@ impl BlockedCommand {
                 Awaited::NextAttempt => return Ok(()),
             }
 
-            // The leader reports the deletion of a stream only to active consumers, so one that has queued
-            // must look for itself.
+            // The leader reports the deletion of a stream only to active consumers. A consumer that had to
+            // queue may have missed that, so it makes another attempt at once.
             if let Some(ticket) = &mut self.ticket
                 && ticket.activate().await
                 && self.is_consumer

@@ -1,7 +1,11 @@
-//! The one place that decides how a data command is executed, in a pipeline, in a `MULTI` block or over HTTP.
+//! The one place that decides how a data command is executed, in a pipeline, in a `MULTI` block or over
+//! HTTP.
 //!
-//! There are two executors. The log executes store commands, and an [overlay](crate::scripting) executes
-//! whatever needs intermediate results or much time. A script always has an overlay.
+//! There are two ways to execute a command. Most commands go directly to their group, as reads or as state
+//! machine commands in the Raft log. Consecutive ones form a *run*, which is one request to the node. A
+//! command that needs intermediate results or much time runs on an [overlay](crate::scripting) instead: on
+//! a worker thread, against private copies of its keys, and its writes are committed afterwards. Scripts
+//! always run on an overlay.
 
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;
@@ -19,20 +23,24 @@ use crate::limits::RESP_INLINE_DUMP_BYTES_MAX;
 /// How a planned command is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExecutionMode {
-    /// It joins the commands around it, in a run or in the transaction of a `MULTI` block.
+    /// The command is batched with its neighbours, in a run or in the transaction of a `MULTI` block.
     Shared,
-    /// It joins a run. Its conditions must not guard other commands, so a `MULTI` block needs an overlay.
+    /// The command joins a run. In the transaction of a `MULTI` block, its conditions would guard the other
+    /// commands too, so such a block needs an overlay.
     Conditional,
-    /// It may wait, so it is executed alone. In a `MULTI` block, where nothing waits, it is `Shared`.
+    /// The command may block, so it is executed alone. In a `MULTI` block, where nothing blocks, it is
+    /// treated like `Shared`.
     Blocking,
-    /// It may take several requests, so it is executed alone. A `MULTI` block needs an overlay.
+    /// The command may take several requests, so it is executed alone. A `MULTI` block that contains it
+    /// needs an overlay.
     Alone,
-    /// It is executed like a script: on a worker thread, and with remote collections left where they are.
+    /// The command is executed like a script, on a worker thread. Large collections on other nodes need not
+    /// be copied to this one.
     Overlay,
 }
 
-/// Returns whether a command goes to an overlay without being planned, because that would stall the event
-/// loop.
+/// Returns whether planning a command would stall the event loop. Such a command goes to an overlay
+/// unplanned, and is planned on the worker thread.
 #[inline]
 pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
     let is_large = |argument: &Bytes| {
@@ -43,7 +51,8 @@ pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
     spec.has(Property::SlowToPlan) && arguments.iter().any(is_large)
 }
 
-/// Returns the route of a plan, and adds the values that planning has decoded to a client's `charge`.
+/// Returns the execution mode of a plan, and adds the values that planning has decoded to a client's memory
+/// `charge`.
 #[inline(always)]
 pub(crate) fn classify(
     node: &ClusterNode,

@@ -55,14 +55,15 @@ pub(crate) struct RespClient {
     /// Whether the connection is broken, so that no reply can arrive. The commands that were received are
     /// still executed.
     is_broken: AtomicBool,
-    /// Whether a command runs that [`Self::unless_gone`] can cancel.
+    /// Whether [`Self::unless_gone`] is running work for this client. The connection then watches its
+    /// socket, so that a reset cancels that work.
     is_computing: AtomicBool,
     /// Notifies all waiters after `is_closed` or `is_broken` is set.
     changed: Notify,
     /// Delivers the reply of `CLIENT UNBLOCK` to a blocked command. Has a receiver only while a command is
     /// blocked.
     unblocked: watch::Sender<Option<Value>>,
-    /// When the client connected, and when it last sent commands, by the boot clock.
+    /// When the client connected, and when it last sent commands, in ms since the machine booted.
     connected_ms: u64,
     last_ms: AtomicU64,
     last_command: AtomicUsize,
@@ -99,7 +100,7 @@ impl RespClient {
         self.last_command.store(index.unwrap_or(NO_COMMAND), Relaxed);
     }
 
-    /// Closes the connection after its current run of commands.
+    /// Closes the connection once the commands that it is currently executing have finished.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Relaxed);
         self.changed.notify_waiters();
@@ -257,7 +258,8 @@ impl Clients {
         client
     }
 
-    /// Unregisters a connection and closes it after its current run of commands.
+    /// Unregisters a connection, and closes it once the commands that it is currently executing have
+    /// finished.
     pub(crate) fn kill(&self, client: &RespClient) {
         self.unregister(client.id);
         client.close();

@@ -37,8 +37,8 @@ pub(crate) struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Returns whether a read is cheap enough for every replica to execute it. Bitmap commands are not: they
-    /// fetch the whole value, which every replica would store as their reply.
+    /// Returns whether a read is cheap enough to go through the Raft log, where every replica executes it.
+    /// Bitmap commands are not: they fetch the whole value, which every replica would store as their reply.
     pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
         self.is_cheap && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
     }

@@ -1,5 +1,9 @@
-//! Executes Redis commands received as JSON over HTTP, and converts the replies to JSON. Each request runs in
-//! its own temporary session.
+//! The services that the node calls on the Redis server (`RedisCommands`). Several of them only pass on
+//! requests from other nodes, such as forwarded scripts and Pub/Sub messages.
+//!
+//! The rest of this file executes Redis commands received as JSON over HTTP, and converts the replies to
+//! JSON. Each request runs in its own temporary session, so commands that need a lasting connection are
+//! refused.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -74,7 +78,8 @@ impl RedisCommands for Resp {
     }
 }
 
-/// Returns why the commands need a session that outlives the request, and what to use instead.
+/// If the commands need a session that outlives the HTTP request, returns the reason and what to use
+/// instead.
 fn refusal(commands: &[Frame], is_transaction: bool) -> Option<String> {
     let mut is_in_multi = is_transaction;
     let mut is_watching = false;

@@ -1,5 +1,6 @@
-//! Refuses the database numbers of deleted namespaces, whose keys no backup would restore. Planning is pure
-//! and knows only the range of numbers, so the gaps in that range are checked here.
+//! Refuses the database numbers of deleted namespaces, because no backup would restore keys that were
+//! written to them. A planner has no cluster state and knows only the range of valid numbers, so the
+//! numbers that are missing from that range are checked here.
 
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;

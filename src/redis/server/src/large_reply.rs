@@ -1,5 +1,8 @@
-//! Replies that are built and encoded off the event loop, and sent piece by piece
-//! (`docs/design/large-values.md`).
+//! Large replies, which would stall the event loop or need a second copy in memory if they were handled in
+//! one piece (`docs/design/large-values.md`).
+//!
+//! `BuildCost` decides whether the reply to a read is built on another thread. `LargeReply` then encodes it
+//! piece by piece, so that the connection can send each piece as the client reads.
 
 use std::fmt;
 
@@ -23,9 +26,9 @@ use crate::session::Session;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BuildCost {
     Light,
-    /// It would stall the event loop, but takes one pass over strings.
+    /// Building the reply would stall the event loop, but takes only one pass over strings.
     Heavy,
-    /// It combines large collections, which may take minutes.
+    /// Building the reply combines large collections, which may take minutes.
     Unlimited,
 }
 
@@ -44,7 +47,8 @@ impl BuildCost {
         Self::of(results.iter().flatten().filter_map(|found| found.entry.as_ref()))
     }
 
-    /// Builds a reply, off the event loop unless it is light. Unlimited work stops if the client has gone.
+    /// Builds a reply, off the event loop unless the cost is `Light`. `Unlimited` work waits for one of the
+    /// user's permits, and is cancelled if the client has gone.
     pub(crate) async fn build(
         self,
         shared: &RespShared,

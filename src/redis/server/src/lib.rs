@@ -76,7 +76,7 @@ pub struct Resp {
     shared: Arc<RespShared>,
 }
 
-/// Writes a node's data to the file of `--dbfilename`. The error says why it has not.
+/// Writes a node's data to the dump file that `--dbfilename` names, or returns the reason why it could not.
 pub type DumpWriter = fn(ClusterNode, PathBuf) -> DumpFuture;
 
 /// The state that all connections share.
@@ -94,12 +94,13 @@ struct RespShared {
     cluster_admission: Arc<ConnectionAdmission>,
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
-    /// The heavy reads of collections, by user.
+    /// Limits how many heavy reads of collections each user has in progress.
     heavy_reads: shares::PermitShares<String>,
     blocked: Arc<BlockedQueues>,
     broker: Arc<Broker>,
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
-    /// For each transaction whose messages wait in that buffer, a channel that ends when they leave it.
+    /// For each transaction whose messages wait in `reorder_buffer`, a channel that completes when they are
+    /// delivered or dropped.
     delayed_messages: parking_lot::Mutex<BTreeMap<u64, tokio::sync::oneshot::Receiver<()>>>,
     tracker: Arc<Tracker>,
     dump_writer: OnceLock<DumpWriter>,
@@ -139,7 +140,8 @@ impl Resp {
         Self { shared }
     }
 
-    /// Makes `SAVE` and `BGSAVE` write the file of `--dbfilename`. The exporter is in a crate above this one.
+    /// Makes `SAVE` and `BGSAVE` write the file of `--dbfilename`. The writer is passed in, because the
+    /// crate that implements it is in a higher layer than this one.
     pub fn with_dump_writer(self, writer: DumpWriter) -> Self {
         self.shared.dump_writer.get_or_init(|| writer);
         self

@@ -1,4 +1,7 @@
 //! Limits, timeouts and intervals of the Redis protocol server.
+//!
+//! A connection executes consecutive pipelined commands as one request to the node, which is called a
+//! *batch* or a *run* here. Scripts have batches of their own, in which several scripts share one commit.
 
 use std::time::Duration;
 
@@ -21,27 +24,32 @@ pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
 /// Maximum number of keys that a `DEL` removes atomically. A transaction delays the other writes of its
 /// groups, so a larger `DEL` is executed in parts.
 pub const ATOMIC_DELETE_KEYS_MAX: usize = 100_000;
-/// Maximum total length of those keys. It leaves room for their encoding in one proposal.
+/// Maximum total length of the keys that a `DEL` removes atomically, in bytes. It leaves space for their
+/// encoding in one proposal.
 pub const ATOMIC_DELETE_BYTES_MAX: usize = quorate_primitives::limits::VALUE_BYTES_CEILING / 2;
-/// The number of conflicts after which a pop from several keys is executed like a script, which can latch
-/// them.
+/// The number of conflicts after which a pop from several keys is executed like a script. A script can
+/// latch its keys, which makes other writes to them wait.
 pub const POP_CONFLICTS_MAX: usize = 2;
 /// A batch of pipelined writes ends at this many bytes of values. `RESTORE` can make them far larger than the
 /// requests.
 pub const RESP_RUN_WRITE_BYTES_MAX: usize = 8 << 20;
-/// A read of a larger value does not share a batch with writes, because every replica would store its reply.
+/// Largest value that a read may return if it shares a batch with writes. Such a read goes through the Raft
+/// log, so every replica stores its reply.
 pub const RESP_LOGGED_VALUE_BYTES_MAX: usize = 16 << 10;
 /// Maximum estimated size of all values that a batch with writes reads. All connections of a node share the
 /// space for stored replies.
 pub const RESP_RUN_READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
-/// The percentage of their sender's request timeout for which the messages of a transaction wait for the
-/// outcome of another one that writes the same key. They can wait twice, so it must be below 50.
+/// How long the Pub/Sub messages of a transaction wait for the outcome of another transaction that writes
+/// the same key, as a percentage of their sender's request timeout. They can wait twice, so it must be
+/// below 50.
 pub const MESSAGE_DELAY_PERCENT: u32 = 40;
-/// How often waiting messages check whether the sender of that other transaction has failed.
+/// How often delayed Pub/Sub messages check whether the sender of the transaction that they wait for has
+/// failed.
 pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a node expects the messages of an announced transaction that delays no other.
+/// How long a node expects the Pub/Sub messages of a transaction that was announced to it, if no other
+/// transaction is waiting for them.
 pub const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// Maximum bytes of the announced keys and delayed messages on a node. Further messages are dropped.
 pub const REORDER_BUFFER_BYTES_MAX: usize = 128 << 20;
@@ -62,7 +70,8 @@ pub const RESP_POOLED_BUFFERS_MAX: usize = 128;
 pub const RESP_POOLED_BUFFER_BYTES_MAX: usize = 32 << 10;
 /// The initial capacity of a connection's buffer, in bytes.
 pub const RESP_NEW_BUFFER_BYTES: usize = 1 << 10;
-/// Planning a command with more arguments than this may take long enough to check the time slice.
+/// Planning a command with more arguments than this may be slow, so the executor first checks whether it
+/// should yield its thread.
 pub const RESP_FEW_ARGUMENTS_MAX: usize = 16;
 /// Maximum number of bytes that a client may still send after the last reply on its connection. They are
 /// discarded.
@@ -139,8 +148,8 @@ pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 /// reports a socket as writable only when a third of its send buffer is free, so the client may have to read
 /// over 1 MiB in this time.
 pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often client tracking fetches the change feed's latest confirmation. This delay counts towards its
-/// timeout.
+/// How often the change feed confirms to client tracking that all changes so far have been delivered. This
+/// delay counts towards the tracking timeout.
 pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(50);
 /// How often a node checks for tracking clients whose invalidations are overdue.
 pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -151,36 +160,41 @@ pub const TRACKED_KEYS_MAX: usize = 250_000;
 pub const TRACKED_KEYS_CEILING: usize = 1_000_000;
 /// Maximum number of scripts that wait for the same key on one node.
 pub const SCRIPTS_WAITING_MAX: usize = 10_000;
-/// The script worker threads for each CPU. A user may use one for scripts and one for commands on large
-/// values.
+/// The number of script worker threads for each CPU. For each CPU, one user may occupy one thread with
+/// scripts and another with commands on large values.
 pub const SCRIPT_THREADS_PER_CORE: usize = 3;
-/// The bytes of writes that a user's scripts, or its commands on large values, may have waiting for their
-/// commit. Further ones keep their threads until there is capacity. A larger result commits alone.
+/// The bytes of writes that a user's scripts may have waiting for their commit. Its commands on large
+/// values have the same limit separately. Further scripts keep their threads until there is capacity. A
+/// script that writes more than the limit commits alone.
 pub const SCRIPT_RESULTS_BYTES_MAX: usize = 16 << 20;
-/// A result of up to this many bytes does not count towards that limit.
+/// A script's writes of up to this many bytes do not count towards `SCRIPT_RESULTS_BYTES_MAX`.
 pub const SCRIPT_SMALL_RESULT_BYTES_MAX: usize = 16 << 10;
 /// How long a connection may stay open without authenticating, if authentication is enabled.
 pub const RESP_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a script that cannot write runs without latches. It needs another run for keys that it has not
-/// declared.
+/// How many times a read-only script runs without latches, before it keeps its keys latched (which makes
+/// writes to them wait) while it runs. It must run again whenever it has read keys that it did not declare
+/// and they have changed.
 pub const READ_ONLY_RUNS_MAX: usize = 3;
 /// The most heavy reads of collections that one user may have in progress on a node: half of those of all
 /// clients.
 pub const HEAVY_READS_PER_USER_MAX: usize = quorate_primitives::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts that commit as one batch.
 pub const SCRIPT_BATCH_MAX: usize = 64;
-/// How long a batch of scripts on different keys may run on its thread before it is abandoned. It leaves time
-/// for the operating system to preempt the thread.
+/// How long a *shared batch* (concurrent scripts on different keys, with one commit) may run on its thread
+/// before it is abandoned and its scripts run separately. It leaves time for the operating system to
+/// preempt the thread.
 pub const SHARED_BATCH_RUN_MAX: Duration = Duration::from_millis(10);
-/// How long such a batch may take until its commit, including the wait for its keys and for a thread.
+/// How long a shared batch may take until its commit, including the wait for its keys and for a thread.
 pub const SHARED_BATCH_TIME_MAX: Duration = Duration::from_millis(100);
-/// Maximum bytes of keys and values that such a batch may copy.
+/// Maximum bytes of keys and values that a shared batch may copy.
 pub const SHARED_BATCH_BYTES_MAX: u64 = 1 << 20;
-/// After such a batch was abandoned, similar scripts share none for this multiple of the time that it took.
+/// After a shared batch was abandoned, the scripts of the same user, namespace and group join no shared
+/// batch for this multiple of the time that it took.
 pub const SHARING_PAUSE_FACTOR: u32 = 8;
-/// The longest such pause.
+/// The longest pause that `SHARING_PAUSE_FACTOR` can cause.
 pub const SHARING_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Number of a cross-group script's first keys by which it can join the queue of other scripts.
+/// A script whose keys span groups joins the queue of a running script if they have a key in common. Only
+/// this many of its first keys are compared.
 pub const SCRIPT_SHARED_KEYS_MAX: usize = 16;
 /// Maximum number of keys that a batch of scripts may read or write, besides those that a transaction's
 /// commands name.
@@ -190,13 +204,15 @@ pub const SCRIPT_FLUSH_READ_KEYS: usize = 512;
 /// Maximum bytes of keys and values that a batch of scripts may read or write, not counting large
 /// collections.
 pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
-/// Maximum number of large collections that a batch of scripts leaves at other nodes. Further ones are
-/// fetched.
+/// Maximum number of large collections on other nodes that a batch of scripts uses without copying them to
+/// this node. Further ones are fetched.
 pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
-/// Maximum number of dry runs at other nodes for a batch of scripts. After that, the collections are fetched.
+/// Maximum number of commands that a batch of scripts sends to other nodes as dry runs on their large
+/// collections. After that, the collections are fetched.
 pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
-/// Maximum bytes that a command such as `BITOP` processes for source keys that it names again. A worker
-/// thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only once.
+/// Maximum bytes that a command such as `BITOP` processes for source keys that it names more than once. A
+/// worker thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only
+/// once.
 pub const SCRIPT_REPEATED_SOURCE_BYTES_MAX: usize = 2 * quorate_primitives::limits::REPLY_BYTES_MAX;
 /// A `DUMP` or `RESTORE` of more bytes than this runs on a worker thread, like a script.
 pub const RESP_INLINE_DUMP_BYTES_MAX: usize = 256 << 10;
@@ -215,7 +231,8 @@ pub const RESP_ERROR_CODE_BYTES_MAX: usize = 32;
 /// The most steps for matching the channel of one message against the patterns on a node. A step takes about
 /// 1.5 ns.
 pub const PATTERN_STEPS_MAX: usize = 32 << 20;
-/// A run checks its time slice whenever it has built this many bytes of replies.
+/// The executor checks whether it should yield its thread each time that it has built this many bytes of
+/// replies.
 pub(crate) const RESP_YIELD_CHECK_BYTES: usize = 8 << 10;
 
 /// How often `SHUTDOWN SAVE` checks whether an earlier save has ended.

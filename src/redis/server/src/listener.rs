@@ -160,8 +160,8 @@ async fn sample_rates(shared: &RespShared) {
     }
 }
 
-/// Returns when a client has had its time to authenticate. A node that is starting does not know yet whether
-/// it must.
+/// Completes once a new connection has had its time to authenticate, if authentication is required. A node
+/// that is still starting does not know whether it is, so the check is repeated.
 async fn auth_deadline(shared: &RespShared) {
     loop {
         sleep(RESP_AUTH_TIMEOUT).await;
@@ -245,7 +245,8 @@ impl Drop for OpenConnectionGuard {
 }
 
 /// Sets `TCP_NODELAY` so that replies are sent immediately, and keepalive to detect dead clients. As in
-/// Redis, the probes take as long again as the idle time before them.
+/// Redis, probing starts after `keepalive_s` of silence, and the probes are spread over another
+/// `keepalive_s`.
 fn configure_socket(stream: &TcpStream, keepalive_s: u64) {
     let set = stream.set_nodelay(true).and_then(|()| {
         if keepalive_s > 0 {

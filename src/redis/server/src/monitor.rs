@@ -1,8 +1,9 @@
 //! `MONITOR`: streams the commands that this node receives.
 //!
-//! Commands are reported after each run, so the fast paths need no code for it, and a run costs one atomic
-//! load while there is no monitor. Lines have a limited length and go through the monitor's mailbox, so a
-//! monitor that reads too slowly is disconnected and never delays a command.
+//! The executor reports commands after each *run* (consecutive commands that it executes as one request).
+//! The fast paths therefore need no code for monitors, and a run costs one atomic load while there is none.
+//! Lines have a limited length and go through the monitor's mailbox (its bounded queue of push messages),
+//! so a monitor that reads too slowly is disconnected and never delays a command.
 
 use std::net::SocketAddr;
 
@@ -20,7 +21,7 @@ use crate::databases::parse_select;
 use crate::limits::MONITOR_LINE_BYTES_MAX;
 use crate::pubsub::{Monitors, PushMessage};
 
-/// Reports the commands of one run. Of an unauthenticated client, only the attempts to authenticate are
+/// Reports the commands of one run. For an unauthenticated client, only its attempts to authenticate are
 /// reported.
 pub(crate) fn report(
     monitors: &Monitors,
@@ -65,7 +66,8 @@ pub(crate) fn report(
     }
 }
 
-/// The permission to run `MONITOR` alone gives access neither to data nor to messages.
+/// Returns whether a monitor may see a command's arguments. The permission to run `MONITOR` is not enough:
+/// its user must be allowed to read all keys of the namespace or, for a Pub/Sub command, all channels.
 fn may_see_arguments(caller: &Caller, spec: &Spec, namespace: NamespaceId) -> bool {
     if spec.group == "pubsub" {
         may_subscribe(caller, TopicKind::Pattern, b"*")

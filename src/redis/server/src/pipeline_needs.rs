@@ -1,7 +1,10 @@
-//! Determines which groups a pipeline needs, without executing it.
+//! Determines which groups a pipeline needs, without executing it. During an outage,
+//! `connection/outage_check.rs` uses this to refuse a whole pipeline that would otherwise be applied only
+//! in part.
 //!
-//! Only the arguments are examined, so the undeclared keys of scripts and the patterns of `SORT` are missed.
-//! The slot table may be old. Neither affects the outcome that is reported for a command.
+//! Only the arguments are examined, so the undeclared keys of scripts and the patterns of `SORT` are
+//! missed. The slot table may also be old. Such a mistake only affects whether the pipeline is refused in
+//! advance: each command still reports its true outcome.
 
 use std::collections::BTreeSet;
 
@@ -35,8 +38,9 @@ pub(crate) struct Needs {
 }
 
 impl Needs {
-    /// Returns the kind of read that a group must be able to serve, if one command could otherwise fail
-    /// while another one writes.
+    /// Returns the kind of read that `group` must be able to serve for the pipeline to be executed. Returns
+    /// `None` if the pipeline does not use the group, or cannot be applied in part because it has no write
+    /// or only one command.
     pub(crate) fn required_of(&self, group: GroupId) -> Option<Consistency> {
         if !self.has_writes || self.commands < 2 {
             None
@@ -61,7 +65,8 @@ fn writes(entry: &CommandEntry, frame: &Frame) -> bool {
         || matches!(entry.kind, CommandKind::Server(ServerCommand::Publish | ServerCommand::Spublish))
 }
 
-/// Collects the needs of a connection's next commands, and follows their changes to its state.
+/// Collects the needs of a connection's next commands. It simulates the commands that change the
+/// connection's state, such as `SELECT` and `MULTI`, because they affect the needs of later ones.
 pub(crate) struct NeedsCollector<'a> {
     metadata: &'a ClusterMetadata,
     context: Context,
@@ -74,7 +79,8 @@ pub(crate) struct NeedsCollector<'a> {
 }
 
 impl<'a> NeedsCollector<'a> {
-    /// The caller must add the commands that the session has queued before their `EXEC`.
+    /// Starts from the session's current state. If a transaction is open, the caller must add its queued
+    /// commands before it adds the `EXEC`.
     pub(crate) fn new(
         metadata: &'a ClusterMetadata,
         session: &Session,

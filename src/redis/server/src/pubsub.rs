@@ -1,8 +1,14 @@
 //! Pub/sub: this node's subscribers, by channel and pattern.
 //!
+//! The `Broker` maps each *topic* (a channel, a pattern or a shard channel) to the `Mailbox` of each
+//! subscriber, a bounded queue of push messages. A connection owns its `Subscriptions`, through which it
+//! receives from its mailbox. `MONITOR` lines and the invalidations of `CLIENT TRACKING` use the same
+//! mailboxes.
+//!
 //! Messages are broadcast to all nodes and bypass the Raft log. A client that is subscribed when a message
-//! arrives receives it once, in the publisher's order. A subscriber that would miss a message is disconnected
-//! instead: because it reads too slowly, or because the message was lost on its way to this node.
+//! arrives receives it once, in the publisher's order. A subscriber that would miss a message is
+//! disconnected instead: because it reads too slowly, or because the message was lost on its way to this
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -198,8 +204,8 @@ impl Mailbox {
             PushMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
             _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
         };
-        // Locked until the message is queued. Otherwise the connection could find the queue empty and clear
-        // the time.
+        // Hold this lock until the message is queued. Otherwise the connection could find the queue empty
+        // in between, and clear `stalled_since`.
         let mut stalled_since = self.stalled_since.lock();
         stalled_since.get_or_insert_with(Instant::now);
         if self.messages.try_send((message, charge)).is_err() {
@@ -211,8 +217,12 @@ impl Mailbox {
         self.client.is_allowed(|caller| caller.may_read(key))
     }
 
-    /// Only a full socket shows that the client has stopped reading. The queue also stands still while the
-    /// connection's task waits for a thread, which the publisher of a burst may be occupying.
+    /// Returns whether the client has a backlog but is still reading, so that keyspace notifications should
+    /// pause for it.
+    ///
+    /// Only a full socket shows that the client has stopped reading. A queue that does not move proves
+    /// nothing, because the connection's task may be waiting for a thread that the publisher of a burst
+    /// occupies.
     fn is_catching_up(&self) -> bool {
         self.bytes.load(Relaxed) > SUBSCRIBER_BACKLOG_BYTES
             && self.socket_full_since.lock().is_none_or(|since| since.elapsed() < SUBSCRIBER_STALL_TIMEOUT)
@@ -287,14 +297,15 @@ impl Broker {
         }
     }
 
-    /// Disconnects all subscribers, after unknown messages were lost.
+    /// Disconnects all subscribers, because this node has missed messages and does not know on which
+    /// channels.
     pub(crate) fn disconnect_all(&self) {
         self.key_event_positions.lock().clear();
         disconnect(self.topics.lock().iter());
     }
 
-    /// Delivers the notifications of a batch that are new to this node. If it has missed earlier ones, it
-    /// first disconnects their possible subscribers.
+    /// Delivers the keyspace notifications of a batch that are new to this node. If the node has missed
+    /// earlier ones, it first disconnects every subscriber that might have received them.
     pub(crate) fn publish_key_events(&self, batch: &KeyEventBatch, leads_slots: bool) {
         let mut positions = self.key_event_positions.lock();
         let known = positions.get(&batch.group).copied();
@@ -398,8 +409,9 @@ impl Broker {
 
 type Subscribed<'a> = (&'a Topic, &'a Subscribers);
 
-/// Returns the topics that receive the messages of a channel. If the patterns would take too long to match,
-/// it skips those that need more than an equal share of the time, and disconnects their subscribers.
+/// Returns the topics that receive the messages of a channel. If matching all patterns would exceed
+/// `PATTERN_STEPS_MAX`, that limit is divided equally among them. Patterns that need more than their part
+/// are skipped, and their subscribers are disconnected.
 fn matching<'a>(
     topics: &'a BTreeMap<Topic, Subscribers>,
     is_shard: bool,

@@ -1,5 +1,9 @@
 //! Per-connection state: protocol version, database, consistency level, transaction, subscriptions and
 //! credentials. It is independent of the socket and the cluster.
+//!
+//! Several fields refer to a *run*: consecutive commands that the executor sends to the node as one
+//! request. The `*_charge` fields count memory towards the node's limit for all clients. If that is
+//! exceeded, the clients that use the most are *evicted*, which disconnects them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -148,15 +152,18 @@ pub(crate) struct Session {
     pub(crate) commands: u64,
     /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
-    /// The error for the data commands of the current batch, if that needs a group without a quorum.
+    /// Set if the current pipeline is refused because it needs a group without a quorum: the error that its
+    /// data commands get.
     pub(crate) batch_refusal: Option<Box<Value>>,
     /// The blocked command, if any. No other command is executed meanwhile.
     pub(crate) blocked: Option<BlockedCommand>,
-    /// Whether the owner of the session sends `large_reply` after each run.
+    /// Whether a large reply may be left in `large_reply`, for the connection to send after the run. A
+    /// session for an HTTP request needs all replies at once.
     pub(crate) streams_replies: bool,
     /// The rest of the run's last reply.
     pub(crate) large_reply: Option<Box<LargeReply>>,
-    /// The run that left `large_reply`, and its duration so far. Encoding the rest may still make it slow.
+    /// The slow log entry of the run that left `large_reply`, and its duration so far. It is not logged
+    /// yet, because the time for encoding the rest counts too.
     pub(crate) streamed_request: Option<Box<(SlowRequest, Duration)>>,
     pub(crate) subscriptions: Option<Subscriptions>,
     /// The state of `CLIENT TRACKING`. It uses the mailbox of `subscriptions`.
@@ -174,8 +181,9 @@ pub(crate) struct Session {
     /// reads are repeated, and while memory or disk is full, so that a refused write does not fail other
     /// commands.
     pub(crate) run_commands_max: usize,
-    /// Whether reads stay out of the log, because a logged read had a large reply and so had every run of
-    /// reads since.
+    /// Whether this client's reads are kept out of the Raft log, where every replica would store their
+    /// replies. It is set when a read among writes has had a large reply, and cleared after a run whose
+    /// reads are all small.
     pub(crate) has_large_reads: bool,
     /// The peak size of the reply buffer since it was allocated.
     pub(crate) output_charge: MemoryCharge,
@@ -183,7 +191,7 @@ pub(crate) struct Session {
     pub(crate) decoded_charge: MemoryCharge,
     /// The memory of the transaction, the watched keys, the subscriptions and the tracking prefixes.
     state_charge: MemoryCharge,
-    /// The seed of the last command.
+    /// The random seed of the last command.
     seed: u64,
     value_bytes_max: usize,
     consistency_default: Consistency,
@@ -243,8 +251,8 @@ impl Session {
         Context { namespace, databases, value_bytes_max, wall_ms, seed, caller }
     }
 
-    /// Returns the seed of the next command. It only selects elements, so a linear congruential generator
-    /// (Knuth's MMIX) suffices.
+    /// Returns the random seed of the next command. Seeds only select random elements, as in `SPOP`, so a
+    /// linear congruential generator (Knuth's MMIX) suffices.
     pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         self.seed
@@ -432,8 +440,8 @@ impl Session {
     }
 }
 
-/// A set of groups in one word, so that adding one costs a write next to nothing. It may contain more than
-/// were added.
+/// A set of groups in one 64-bit word, so that recording the group of a write costs almost nothing. Groups
+/// share bits, so it may appear to contain groups that were not added.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct GroupFilter(u64);
 

@@ -1,4 +1,6 @@
-//! Limits how much of a shared pool each of its owners may use at a time.
+//! Limits how much of a resource each owner may use at a time, so that one user cannot exhaust it for all.
+//! Each owner gets a semaphore of its own. The heavy reads of collections and the uncommitted writes of
+//! scripts are limited in this way.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

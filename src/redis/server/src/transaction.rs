@@ -1,11 +1,14 @@
 //! Redis transactions: `MULTI`, `EXEC`, `DISCARD` and `WATCH` (optimistic locking).
 //!
-//! `WATCH` records the versions of keys, using a linearizable read. For a missing key it records the group's
-//! version. `EXEC` sends these versions and the commands as one [`Txn`], which the group applies only if
-//! every watched key is unchanged. No other write can come in between, whichever node leads. Commands are
-//! planned as usual, and a read becomes a `Get` at its position in the transaction.
+//! `WATCH` records the versions of keys, using a linearizable read. For a missing key it records the
+//! group's version. `EXEC` sends these versions and the commands as one [`Txn`], which the group applies
+//! only if every watched key is unchanged. No other write can come in between, whichever node leads.
+//! Commands are planned as usual into *store commands* (commands of the state machine), and a read becomes
+//! a `Get` at its position in the transaction.
 //!
-//! A pipelined transaction of data commands shares a log entry with the commands around it: see
+//! There are two other paths. If the state machine cannot execute a command from the log, such as a script
+//! or `SORT`, the whole transaction runs like a script, against private copies of its keys. And a pipelined
+//! transaction of simple data commands shares a log entry with the commands around it: see
 //! [`plan_batched`].
 
 use std::collections::BTreeSet;
@@ -142,7 +145,9 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     };
 
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
-    // A command whose keys span groups runs on a copy, whose versions do not show the commit order.
+    // Pub/Sub messages are ordered by the versions that the commit gives to the keys. A command whose keys
+    // span groups runs on a copy, whose versions do not show the commit order. A transaction with both
+    // therefore runs like a script.
     let has_messages = pending.iter().any(|reply| matches!(reply, QueuedReply::Publish(_)));
     let has_scripts = has_scripts || has_messages && commands.iter().any(spans_slots);
 
@@ -169,8 +174,9 @@ pub(crate) async fn exec(call: &mut Call<'_>) -> Value {
     }
 }
 
-/// Checks the queued commands against rules that have changed since. Redis would execute those that are still
-/// allowed, but half of a transaction is of no use.
+/// Checks the queued commands again, because the user's ACL rules have changed since they were queued. One
+/// refusal fails the whole transaction. Redis would execute the commands that are still allowed, but half
+/// of a transaction is of no use.
 fn check_again(call: &Call<'_>, queued: &[(Context, &Frame)]) -> Result<(), Value> {
     let caller = call.session.caller.clone().ok_or(Denied::Missing);
     let user = caller.as_ref().map_err(acl::denied_reply)?;
@@ -195,9 +201,9 @@ fn as_abort(error: Value) -> Value {
     }
 }
 
-/// Ends the open transaction, which watches no keys, and returns it as one store command. Returns `None` and
-/// changes nothing if it needs [`exec`]: because it is large or empty, fails as a whole, or has other than
-/// simple data commands.
+/// Ends the open transaction, which must watch no keys, and returns it as one store command that can be
+/// batched with other commands. Returns `None` and changes nothing if the transaction needs [`exec`]:
+/// because it is large or empty, fails as a whole, or contains anything but simple data commands.
 pub(crate) async fn plan_batched(
     node: &ClusterNode,
     context: Context,
@@ -223,7 +229,8 @@ pub(crate) async fn plan_batched(
     let (pending, commands) = plan_all(node, &queued, &mut session.decoded_charge).await.ok()?;
     let txn = Txn::new(Vec::new(), commands);
     let has_scripts = pending.iter().any(|reply| matches!(reply, QueuedReply::Steps));
-    // If the transaction were rejected as too costly, the later commands of the batch would overtake it.
+    // A transaction that the state machine rejects as too costly must be repeated like a script. The later
+    // commands of the batch would then overtake it, so it is not batched.
     if has_scripts
         || txn.may_be_too_costly()
         || txn.commands.is_empty()

@@ -1,7 +1,9 @@
-//! Attempts the commands that may wait for a lock or a fill lease.
+//! Executes the commands that may wait: `LOCK.ACQUIRE` for a lock, and `CACHE.GET` for a *fill lease*, the
+//! exclusive right to fetch a missing key from the origin.
 //!
-//! An attempt never waits for another client. The command [blocks](crate::blocking) between its attempts
-//! instead, so the wait ends with the connection, and nothing is acquired for a client that has left.
+//! Such a command is a series of attempts, none of which waits for another client. The command
+//! [blocks](crate::blocking) between its attempts instead, so the wait ends with the connection, and
+//! nothing is acquired for a client that has left.
 
 use quorate_api::error::Result;
 use quorate_cluster::ClusterNode;
@@ -16,7 +18,7 @@ use tokio::time::Instant;
 use crate::blocking::{Awaited, BlockedCommand};
 use crate::session::Session;
 
-/// What follows from one attempt.
+/// The result of one attempt: the command's reply, or what it must wait for.
 enum Attempted {
     Reply(Value),
     Wait(Awaited),
@@ -35,7 +37,8 @@ pub(crate) async fn attempt(
     let deadline = Instant::now() + node.request_timeout();
 
     let attempted = match plan {
-        // The connection closes when the command blocks, so it skips the commands behind this one too.
+        // The client has left, so block without an attempt. The connection then closes, which also skips
+        // the commands behind this one.
         _ if !wait.is_zero() && session.client.is_gone() => Ok(Attempted::Wait(Awaited::NextAttempt)),
         WaitPlan::Lock(acquire, _) => attempt_lock(node, acquire, wait_until, deadline).await,
         WaitPlan::Fill(fill) => attempt_fill(node, fill, found, wait_until, deadline).await,
@@ -44,7 +47,8 @@ pub(crate) async fn attempt(
     let awaited = match attempted {
         Ok(Attempted::Reply(reply)) => return Some(reply),
         Ok(Attempted::Wait(awaited)) => awaited,
-        // The client's wait may outlast an outage that is longer than the timeout of one attempt.
+        // The attempt has timed out without any effect, but the client is willing to wait longer. Try
+        // again, because the outage may end within that time.
         Err(error)
             if error.outcome != Some(Outcome::Unknown)
                 && (deadline..wait_until).contains(&Instant::now()) =>

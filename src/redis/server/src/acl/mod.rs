@@ -1,8 +1,9 @@
-//! Access control: keeps each connection's user current, and refuses the commands that its [`rules`] do not
-//! allow.
+//! Access control for Redis connections: keeps each connection's user current, and refuses the commands
+//! that its [`rules`] do not allow.
 //!
 //! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection
-//! closes. Error texts are those of Redis 7.0.
+//! closes. A `Guard` then checks each command twice: by its arguments before it is planned, and by the keys
+//! in its plan. Error texts are those of Redis 7.0.
 
 pub(crate) mod rules;
 
@@ -39,7 +40,8 @@ pub(crate) fn now(wall_ms: u64) -> Now {
     Now::at(wall_ms, clock::boot_ms())
 }
 
-/// Returns the connection's current identity.
+/// Returns the connection's current user, after checking that the user is still valid and within its rate
+/// limit.
 #[inline]
 pub(crate) fn caller(
     authenticator: &Authenticator,
@@ -116,7 +118,8 @@ impl Guard<'_> {
         context: &Context,
         args: &[Bytes],
     ) -> Result<(), Value> {
-        // This applies to all users: clients connect to whichever address an event names.
+        // No user may publish to a Sentinel channel, because clients connect to whichever address a
+        // Sentinel event names.
         if matches!(entry.kind, CommandKind::Server(ServerCommand::Publish | ServerCommand::Spublish))
             && self.caller.is_ok()
             && args.get(1).is_some_and(|channel| is_sentinel_channel(channel))
@@ -131,7 +134,8 @@ impl Guard<'_> {
         }
     }
 
-    /// Refuses a command of `--disabled-commands` as Redis refuses one that is renamed.
+    /// Refuses a command that `--disabled-commands` names. The reply is "unknown command", as in Redis
+    /// after `rename-command`.
     fn check_enabled(self, spec: &Spec, args: &[Bytes]) -> Result<(), Value> {
         let is_disabled = |name: &[u8]| match self.caller {
             Ok(caller) => caller.is_disabled(name),
@@ -175,8 +179,8 @@ impl Guard<'_> {
         }
     }
 
-    /// Checks the keys of a plan, which belongs to the command with this spec and arguments, or to one of its
-    /// steps.
+    /// Checks the keys of a plan. `spec` and `arguments` are those of the command that the client called.
+    /// If that is a multi-step command such as `SORT`, the plan may be that of one of its steps.
     #[inline(always)]
     pub(crate) fn check_plan(
         self,
@@ -237,7 +241,8 @@ fn check_plan(
     rules::check_plan(user, command, arguments, namespace, plan)
 }
 
-/// Makes both checks of a command without executing it. `args[0]` is its name.
+/// Checks a command's arguments and its plan against the rules of `user`, without executing the command or
+/// recording a refusal. `args[0]` is its name.
 pub(crate) fn dry_run(user: &User, context: &Context, args: &[Bytes]) -> Result<(), Refusal> {
     let Some(call) = Invocation::new(args, context.namespace).filter(|_| !user.is_unrestricted()) else {
         return Ok(());

@@ -1,9 +1,11 @@
-//! Checks a command against the rules of a user. Pure.
+//! Checks a Redis command against the ACL rules of a user. The functions only decide; `Guard` in the parent
+//! module records refusals and builds the error replies.
 //!
-//! [`check_arguments`] decides as Redis does, from the command's categories and key specifications.
-//! [`check_plan`] then checks the keys that the command will really use. That covers the keys that are not
-//! among the arguments, such as the destination of `MOVE`, and any disagreement between a key specification
-//! and a planner.
+//! A user has one or more *selectors* (sets of rules), and a check succeeds if a single selector allows
+//! everything. [`check_arguments`] decides as Redis does, from the command's categories and key
+//! specifications. [`check_plan`] then checks the keys that the command will really use. That covers the
+//! keys that are not among the arguments, such as the destination of `MOVE`, and any disagreement between a
+//! key specification and a planner.
 //!
 //! Unlike in Redis, key patterns also limit the commands that list, count or flush keys.
 
@@ -22,7 +24,8 @@ use crate::pubsub::is_sentinel_channel;
 /// The prefixes of the channels on which the server sends keyspace notifications and invalidations.
 const SERVER_CHANNELS: [&[u8]; 3] = [b"__keyspace@", b"__keyevent@", b"__redis__:"];
 
-/// What a user lacks. If several selectors refuse, the greatest refusal is reported, as in Redis.
+/// The permission that a user lacks. If several selectors refuse, the refusal that is greatest in the order
+/// of this enum is reported, as in Redis.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Refusal {
     /// A command or subcommand, by name.
@@ -185,7 +188,9 @@ pub(crate) fn check_plan(
     plan: &Plan,
 ) -> Result<(), Refusal> {
     let first_argument = arguments.first().map(|first| &first[..]);
-    // A key specification that searches for a keyword can be misled by a name that looks like it.
+    // The check of the arguments may have missed a key: a key specification that searches for a keyword can
+    // be misled by a name that looks like that keyword. So if the command reveals all its keys, require
+    // read access to every key of the plan here.
     let planned = wrapped(command.name, arguments).and_then(command_info::for_call).unwrap_or(command);
     let least = KeyAccess { reads: planned.reveals_all_keys(), writes: false };
     any_selector(user, |selector| {
@@ -215,7 +220,7 @@ fn check_key(selector: &Selector, access: KeyAccess, key: &Key) -> Result<(), Re
     selector.allows_stored_key(access, key).then_some(()).ok_or_else(refusal)
 }
 
-/// Checks a command of the store. Each of its keys needs at least the access `least`.
+/// Checks a command of the state machine. Each of its keys needs at least the access `least`.
 fn check_stored(selector: &Selector, least: KeyAccess, command: &Command) -> Result<(), Refusal> {
     for (key, _) in command.compared() {
         check_key(selector, least, key)?;
@@ -226,8 +231,8 @@ fn check_stored(selector: &Selector, least: KeyAccess, command: &Command) -> Res
     command.nested().try_for_each(|nested| check_stored(selector, least, nested))
 }
 
-/// The user needs access to every key that the command could return or delete: with a pattern, all keys that
-/// start with the pattern's literal prefix.
+/// Returns whether a selector allows a keyspace command. It needs access to every key that the command
+/// could return or delete. With a pattern, those are all keys that start with the pattern's literal prefix.
 fn allows_keyspace(selector: &Selector, namespace: NamespaceId, operation: &KeyspaceOp) -> bool {
     let (access, prefix) = match operation {
         // Like the statistics of `INFO`, `MEMORY STATS` covers all namespaces.
@@ -246,7 +251,7 @@ pub(crate) fn may_subscribe(user: &User, kind: TopicKind, name: &[u8]) -> bool {
     user.any_selector(|selector| allows_topic(selector, kind, name))
 }
 
-/// Sentinel events need no rule.
+/// Returns whether a selector allows a subscription. Every user may subscribe to Sentinel events.
 fn allows_topic(selector: &Selector, kind: TopicKind, name: &[u8]) -> bool {
     match kind {
         _ if is_sentinel_channel(name) => true,
@@ -260,7 +265,8 @@ pub(crate) fn may_inspect(user: &User, channel: &[u8]) -> bool {
     user.has_right(Right::Admin) || user.any_selector(|selector| shows_channel(selector, channel))
 }
 
-/// The names of the server's channels contain keys.
+/// Returns whether `PUBSUB` may show a channel. The names of keyspace notification channels contain keys,
+/// so the server's own channels are shown only to a user that may read all keys.
 fn shows_channel(selector: &Selector, channel: &[u8]) -> bool {
     let reads_all_keys =
         || selector.namespaces().is_none() && selector.allows_prefix(KeyAccess::READ, 0, b"");

@@ -1,7 +1,10 @@
 //! Delivers the Pub/Sub messages of transactions in commit order. See `docs/design/pipelines.md`.
 //!
-//! The sender announces the keys that it will write to every node, commits, and then sends the messages with
-//! the commit's versions. Each node's [`ReorderBuffer`] delays them until no earlier commit can still arrive.
+//! Messages bypass the Raft log, so those of two transactions that write the same key could otherwise reach
+//! a subscriber in the wrong order. The sender therefore first *announces* the keys that it will write to
+//! every node. It then commits, and sends the messages with the versions that the commit has given to the
+//! keys. Each node's [`ReorderBuffer`] delays the messages until those of no earlier commit can still
+//! arrive.
 
 mod reorder_buffer;
 
@@ -59,7 +62,7 @@ impl Message {
     }
 }
 
-/// A committed transaction whose messages the nodes expect.
+/// A committed transaction that was announced to the nodes, which now expect its messages.
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
     id: u64,
@@ -70,8 +73,8 @@ pub(crate) struct Publication {
     versions: Vec<u64>,
 }
 
-/// Writes a transaction. If it has messages, writes a key and commits, also returns the [`Publication`] to
-/// pass to [`publish`].
+/// Commits a transaction. If it `has_messages` and writes at least one key, it is announced first, and a
+/// successful commit also returns the [`Publication`] to pass to [`publish`].
 pub(crate) async fn write(
     node: &ClusterNode,
     mut txn: Txn,
@@ -137,7 +140,8 @@ fn send(node: &ClusterNode, request: Vec<u8>) -> impl Future<Output = Vec<(NodeI
 /// Delivers the messages of a committed transaction on all nodes, and returns the number of receivers of
 /// each. Without a `publication` they are delivered at once.
 ///
-/// The caller must hold no latch or lock: delivery waits for concurrent transactions on the same keys.
+/// The caller must hold no lock or latch (a claim on keys that makes other writes wait), because delivery
+/// waits for concurrent transactions on the same keys.
 pub(crate) async fn publish(
     node: &ClusterNode,
     publication: Option<Publication>,

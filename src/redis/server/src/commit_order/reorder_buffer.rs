@@ -1,9 +1,10 @@
-//! A node's buffer of the messages that wait for earlier commits.
+//! A node's buffer for the Pub/Sub messages of transactions, which it delivers in commit order.
 //!
-//! A transaction is announced before it commits. When the messages of a transaction arrive, all earlier
-//! commits on its keys have therefore been announced. The messages wait until those announcements have ended,
-//! and are then delivered in version order. The messages of a transaction that the buffer has forgotten are
-//! dropped.
+//! Before a transaction commits, its sender *announces* to every node which keys it will write. When the
+//! messages of a transaction arrive, all earlier commits on its keys have therefore been announced. The
+//! messages wait until each of those announcements has been followed by its own messages, or cancelled.
+//! They are then delivered in the order of the keys' versions. If the buffer has forgotten an announcement,
+//! the order of its messages is unknown, so they are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +26,7 @@ type Deliver<'a> = &'a dyn Fn(&Message) -> u64;
 /// The transactions whose messages this node has not delivered yet.
 #[derive(Debug, Default)]
 pub(crate) struct ReorderBuffer {
-    /// The transactions by their sequence number, which counts announcements.
+    /// The transactions by sequence number, which is the order in which their announcements arrived.
     pending: BTreeMap<u64, Pending>,
     /// The sequence number of each transaction ID.
     sequences: BTreeMap<u64, u64>,
@@ -49,7 +50,8 @@ struct Commit {
     /// One version for each key.
     versions: Vec<u64>,
     messages: Vec<Message>,
-    /// The transactions from this sequence number on were announced after the commit, so they commit later.
+    /// The next sequence number when the messages arrived. Transactions from this number on were announced
+    /// after this commit, so they commit later and need not be waited for.
     horizon: u64,
     has_timed_out: bool,
     counts_tx: oneshot::Sender<Vec<u64>>,
@@ -65,8 +67,8 @@ struct KeyQueue {
 }
 
 impl ReorderBuffer {
-    /// Records that a transaction is about to write `keys`. A full buffer ignores it, and so drops its
-    /// messages.
+    /// Records that a transaction is about to write `keys`. A full buffer ignores the announcement, and
+    /// will therefore drop the transaction's messages.
     pub(super) fn announce(&mut self, id: u64, sender: NodeId, keys: Vec<Bytes>, deliver: Deliver<'_>) {
         while let Some((&oldest, pending)) = self.pending.first_key_value()
             && pending.announced_at.elapsed() > ANNOUNCEMENT_TTL
@@ -129,9 +131,9 @@ impl ReorderBuffer {
         counts_rx
     }
 
-    /// Called each time that a committed transaction has waited for `delay_max`. The first call
-    /// drops the overdue announcements on its keys, whose senders have probably failed. The second drops the
-    /// transaction.
+    /// Called each time that the messages of the transaction `id` have waited for `delay_max`. The first
+    /// call drops the overdue announcements on its keys, whose senders have probably failed. The second
+    /// call drops the transaction itself.
     pub(super) fn stop_waiting(&mut self, id: u64, delay_max: Duration, deliver: Deliver<'_>) {
         let Some(&sequence) = self.sequences.get(&id) else { return };
         let Some(Pending { commit: Some(commit), .. }) = self.pending.get_mut(&sequence) else {

@@ -15,11 +15,12 @@ use crate::limits::{RESP_NEW_BUFFER_BYTES, RESP_POOLED_BUFFER_BYTES_MAX, RESP_PO
 const SHRINK_DIVISOR: usize = 4;
 
 thread_local! {
-    /// The number of pooled buffers, which come first, and then placeholders.
+    /// The number of pooled buffers, and an array that has them at its front. The other elements are empty
+    /// placeholders.
     static POOL: RefCell<(usize, [BytesMut; RESP_POOLED_BUFFERS_MAX])> = RefCell::new((0, from_fn(|_| BytesMut::new())));
 }
 
-/// Gives a released buffer its memory.
+/// Gives `buffer` an allocation if it has no capacity, from the pool if possible.
 #[inline(always)]
 pub(super) fn acquire(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
@@ -34,15 +35,15 @@ pub(super) fn acquire(buffer: &mut BytesMut) {
     }
 }
 
-/// Returns an empty buffer to the pool unless it is large, and ends its `charge`, which is its peak size.
-/// Shrinks any other.
+/// Releases an empty buffer: returns it to the pool, or frees it if it is large or the pool is full, and
+/// resets its memory `charge`, which is its peak size. A buffer that still has data is only shrunk.
 #[inline(always)]
 pub(super) fn release(buffer: &mut BytesMut, charge: &mut MemoryCharge) {
     if !buffer.is_empty() {
         return shrink(buffer, charge, RESP_POOLED_BUFFER_BYTES_MAX);
     }
-    // The capacity alone would not show the bytes that were consumed. The buffer reclaims those when it runs
-    // out.
+    // `capacity` excludes the bytes that were consumed, although the buffer keeps them allocated and reuses
+    // them when it runs out. The peak size in `charge` includes them.
     let fits = buffer.capacity() > 0 && buffer.capacity().max(charge.bytes()) <= RESP_POOLED_BUFFER_BYTES_MAX;
     POOL.with_borrow_mut(|(count, pool)| match pool.get_mut(*count).filter(|_| fits) {
         Some(free) => {

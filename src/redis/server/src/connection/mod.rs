@@ -1,15 +1,19 @@
 //! The connection loop: reads commands, executes them and writes the replies.
 //!
+//! The loop parses the commands that have arrived into a *batch*. The executor then executes the batch in
+//! *runs*: consecutive commands that form one request to the node.
+//!
 //! Guarantees:
 //!
 //! - Commands are executed and replied to in arrival order.
 //! - Commands that were received are executed even if the client has left, up to the first blocking one.
-//! - Memory is bounded: one incomplete command, one batch of commands, and `RESP_OUTPUT_BYTES_MAX` of replies
-//!   plus the replies of one batch. Above that limit, no more commands are read until the client has read its
-//!   replies.
+//! - Memory is bounded: one incomplete command, one batch of commands, and `RESP_OUTPUT_BYTES_MAX` of
+//!   replies plus the replies of one batch. Above that limit, no more commands are read until the client
+//!   has read its replies.
 //! - A client that reads no replies for `RESP_STALL_MAX` is disconnected.
 //! - An idle connection has no buffers. It is closed after `--timeout`, unless it waits for messages.
-//! - All buffers count towards the node's client memory limit. An evicted connection closes immediately.
+//! - All buffers count towards the node's client memory limit. If the node exceeds it, the connections with
+//!   the largest buffers are *evicted*: they close immediately.
 //! - At shutdown, a connection closes between commands and outside of `MULTI`. Every command that it has
 //!   executed gets its reply.
 
@@ -83,13 +87,14 @@ struct Connection {
     parser: Parser,
     input: BytesMut,
     output: BytesMut,
-    /// The rest of a large message, which follows `output`.
+    /// The rest of a large Pub/Sub message, which is sent after `output`.
     streamed: Option<StreamedMessage>,
     /// The peak size of `input` since it was allocated.
     input_charge: MemoryCharge,
     /// The memory of the arguments that were taken from `input`.
     arguments_charge: MemoryCharge,
-    /// Whether the client has read nothing since a pause of its pipeline timed out.
+    /// Whether `pause_for_reader` has timed out, and the client has read nothing since. Its pipeline is
+    /// then not paused again.
     is_not_reading: bool,
     /// The deadline by which the client must have read some of its replies.
     stall_deadline: Option<Instant>,
@@ -98,11 +103,13 @@ struct Connection {
     read_deadline: Option<Instant>,
     /// Whether commands arrived after the listener began to stop.
     received_during_shutdown: bool,
-    /// The current pipeline, if it began during the outage of a group.
+    /// What `check_outages` has found out about the current pipeline, if that began while a group had no
+    /// quorum.
     checked: Option<Box<CheckedPipeline>>,
     session: Session,
     shared: Arc<RespShared>,
-    /// The connection's time slice on its thread. It restarts after each wait for the client.
+    /// Makes the connection yield its thread after a while. The time restarts after each wait for the
+    /// client.
     time_slice: YieldBudget,
 }
 
@@ -244,7 +251,8 @@ impl Connection {
         Ok(has_commands)
     }
 
-    /// Parses the next batch of commands into `frames`. After an error, it has those that are still executed.
+    /// Parses the next batch of commands into `frames`. After an error, `frames` has the preceding
+    /// commands, which must still be executed.
     fn next_batch(&mut self, frames: &mut Few<Frame>) -> Result<(), ProtocolError> {
         let mut count = 0;
         let mut bytes = 0;
@@ -301,8 +309,8 @@ impl Connection {
         if self.session.caller.is_none()
             && let Some(node) = self.shared.node()
         {
-            // It succeeds if the user `default` needs no password. Otherwise the first command reports why
-            // not.
+            // Try to sign in as `default`, which succeeds if that user needs no password. An error can be
+            // ignored, because the first command reports it.
             let _ = acl::current(node.authenticator(), &mut self.session, clock::wall_ms());
         }
         let needs_auth = self.needs_auth();
@@ -371,11 +379,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes one run. The socket is watched only during a heavy read, which a reset cancels.
+    /// Executes one run. While the run computes the reply to a heavy read, the socket is watched too, so
+    /// that a connection reset cancels the computation.
     async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
         let client = self.session.client.clone();
         let mut run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
-        // The run is polled by the same task, so the flag needs no waker.
+        // This task sets the `is_computing` flag itself while it polls the run, so no waker is needed to
+        // notice it.
         let until_computing = poll_fn(|cx| match run.as_mut().poll(cx) {
             Poll::Pending if client.is_computing() => Poll::Ready(None),
             polled => polled.map(Some),
@@ -420,7 +430,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Pauses a pipeline while the client reads its replies, so that a client that reads uses little memory.
+    /// Pauses a pipeline until the client has read most of its replies, which keeps the reply buffer small.
+    /// The pause times out, because many clients read nothing until they have sent the whole pipeline.
     async fn pause_for_reader(&mut self) -> Result<(), CloseReason> {
         while self.output.len() >= RESP_OUTPUT_PAUSE_BYTES && !self.is_not_reading {
             match timeout(RESP_OUTPUT_PAUSE_TIMEOUT, self.send_when_writable()).await {
@@ -473,7 +484,8 @@ impl Connection {
                     Ok(0) | Err(_) => return,
                 }
             }
-            // The rest of a long pipeline stays in the socket, so no read would reach the end of the input.
+            // The read-ahead limit is reached, so reads can no longer detect the end of the input. Wait for
+            // the socket itself to report that the client has closed it.
             stream.closed().await;
         };
 
@@ -483,7 +495,8 @@ impl Connection {
         let Some(node) = self.shared.node() else { return Err(CloseReason::ByServer) };
 
         tokio::select! {
-            // An attempt for a client that has left would lose the element or the lock that it takes.
+            // Check for a disconnect first: an attempt for a client that has left would lose the element or
+            // the lock that it takes.
             biased;
             () = disconnected => return Err(CloseReason::Disconnected),
             signal = signals => match signal {
@@ -579,8 +592,8 @@ impl Connection {
         !self.output.is_empty() || self.stream.has_buffered_output() && !self.session.client.is_broken()
     }
 
-    /// Returns when the connection closes unless the client sends something. Subscribers and monitors only
-    /// listen.
+    /// Returns the time at which the connection closes unless the client sends something. Subscribers and
+    /// monitors only listen, so they have no idle timeout.
     fn idle_deadline(&self) -> Option<Instant> {
         let timeout_s = self.shared.config.timeout;
         let is_monitor = || self.session.subscriptions.as_ref().is_some_and(|own| own.is_monitor());

@@ -1,7 +1,9 @@
-//! Refuses a received batch that needs a group without a quorum, before any of its writes is applied.
+//! Refuses a whole pipeline if it needs a group without a quorum, before any of its writes is applied.
 //!
-//! Some libraries repeat a whole pipeline if one command fails, and would thus repeat the writes to the other
-//! groups (`docs/design/client-failover.md`). Commands are examined only while an outage is known.
+//! Some client libraries repeat a whole pipeline if one command fails, and would thus apply its writes to
+//! the healthy groups twice (`docs/design/client-failover.md`). Commands are examined only while an outage
+//! is known. The refusal is stored in `Session::batch_refusal`, and the executor returns it for each
+//! command that uses data.
 
 use std::future::poll_fn;
 
@@ -109,7 +111,8 @@ impl Connection {
         self.shared.metrics.bytes_in.add((self.input.len() - buffered) as u64);
     }
 
-    /// Adds the needs of `frames` and of the complete commands in the input. Returns their number.
+    /// Adds to `needs` the groups that `frames` and the complete commands in the input buffer use. Returns
+    /// the number of these commands.
     async fn collect_needs(&mut self, node: &ClusterNode, frames: &[Frame], needs: &mut Needs) -> usize {
         let Some(metadata) = node.requests().router.metadata() else { return frames.len() };
         let context = self.session.context(node.namespaces().databases());

@@ -1,10 +1,14 @@
-//! The command executor. It splits a pipeline into *runs*, each of which is one request to the
-//! node. Commands for the same group thus share one read round (a confirmation of the read index)
-//! or one log entry.
+//! The command executor. It splits a pipeline into *runs*: consecutive commands that are sent to the node
+//! as one request. Commands for the same group thus share one read round (a quorum's confirmation of the
+//! read index) or one log entry.
 //!
-//! Replies are sent in command order. If a run has a write, its reads and transactions go through the log
-//! too, in order (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some
-//! commands can do either.
+//! For each run, `Executor::advance` checks and plans commands and adds them to a `CommandRun`, until one
+//! cannot join. `Executor::finish` then submits the run and writes the replies, in command order. A command
+//! that cannot join any run, such as a script, is executed alone (`unbatched.rs`).
+//!
+//! If a run has a write, its reads and transactions go through the Raft log too, which keeps them in order
+//! (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some commands can do
+//! either.
 
 mod pop;
 mod prepare;
@@ -119,7 +123,8 @@ pub(crate) async fn execute_run(
         Box::pin(tracking_invalidations::write_invalidations(shared, node, session, out, replies_at)).await;
     }
 
-    // The run size shrinks when replies hit their limit. Double it again after each full run.
+    // The limit on the commands in a run is lowered when a run stops early. Double it again after each run
+    // that reaches it.
     if next == at + session.run_commands_max {
         session.run_commands_max = (2 * session.run_commands_max).min(RESP_BATCH_COMMANDS_MAX);
     }
@@ -184,7 +189,7 @@ struct Executor<'a> {
     /// The connection's identity for the duration of this run.
     caller: Result<Caller, Denied>,
     session: &'a mut Session,
-    /// When the run began, by the boot clock.
+    /// When the run began, in ns since the machine booted.
     started_ns: u64,
     deadline: Instant,
     /// Values that a read-through loader fetched for this run but may not cache.
@@ -192,8 +197,8 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    /// Executes the run that begins at index `at`, and returns the index after it. Everything but a run of
-    /// data commands is boxed, because this future is part of every connection.
+    /// Executes the run that begins at index `at`, and returns the index after it. This future is part of
+    /// every connection's memory, so the futures for anything but a run of data commands are boxed.
     async fn advance(&mut self, mut frames: &[Frame], at: usize, out: &mut BytesMut) -> usize {
         let has_loader = self.node.read_through().has_loader(self.context.namespace);
         if has_loader && self.session.queue.is_none() && self.session.batch_refusal.is_none() {
@@ -208,8 +213,8 @@ impl Executor<'_> {
             }
         }
 
-        // A run can mix reads and writes only without tracking and without a loader, because
-        // invalidations are written before or after all replies of a run, and loaders fetch keys
+        // A run can mix reads and writes only without `CLIENT TRACKING` and without a read-through loader,
+        // because invalidations are written before or after all replies of a run, and loaders fetch keys
         // before a run.
         let may_mix = frames.len() - at > 1 && self.session.tracking.is_none() && !has_loader;
         let mut run = CommandRun::new(frames.len() - at, may_mix);
@@ -330,7 +335,9 @@ impl Executor<'_> {
                 Step::Read(count, shape, fill) => {
                     let own = next_read..next_read + count;
                     next_read = own.end;
-                    // A torn read is repeated in shorter runs, until it is the only read and thus a snapshot.
+                    // A read of several keys is *torn* if they were read from different states. It is then
+                    // repeated in shorter runs, until it is the only read of its run, which is read as one
+                    // snapshot.
                     let Some(results) = found
                         .get_mut(own.clone())
                         .filter(|results| is_snapshot || count == 1 || !may_be_torn(results))
@@ -341,10 +348,10 @@ impl Executor<'_> {
                     let fill =
                         fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
                     if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
-                        // This reply is slow to build or needs a fill, so the run ends here and the
-                        // later reads are repeated. Their results must not stay in memory while a
-                        // slow client reads, and must not be older than the value for which this
-                        // command waits.
+                        // This reply is slow to build, or it is a miss that must acquire a fill lease. The
+                        // run ends here, and the later reads are repeated. Their results must not stay in
+                        // memory while a slow client reads, and must not be older than the value for which
+                        // this command waits.
                         let results = found.drain(own).collect();
                         if completed + 1 < commands {
                             blocking::free(found);
@@ -385,15 +392,16 @@ impl Executor<'_> {
         commands
     }
 
-    /// Prepares for the rest of a run that has stopped early. The next run has at most one command more than
-    /// `commands`. Otherwise each run would submit the whole rest of the pipeline again, and charge it to the
-    /// rate limit.
+    /// Called when a run has stopped early, after `commands` commands. Limits the next run to one command
+    /// more than that. Otherwise each run would submit the whole rest of the pipeline again, and charge it
+    /// to the rate limit.
     fn resume_after(&mut self, commands: usize) {
         self.session.run_commands_max = commands + 1;
         self.session.rewind_transaction();
     }
 
-    /// Completes the results of reads with the values of a loader, and tracks their versions.
+    /// Fills in the values that a read-through loader fetched but could not cache, and records the versions
+    /// that were read for `CLIENT TRACKING`.
     #[inline]
     fn complete_reads(&mut self, reads: &[Read], found: &mut [Result<ReadOk>]) {
         self.complete_uncached(reads, found);
@@ -433,7 +441,8 @@ impl Executor<'_> {
         let allows_async_ack = only_replies_ok && self.session.tracking.is_none() && !self.session.uses_wait;
         let acknowledge = if allows_async_ack { Acknowledge::EarlyIfAsync } else { Acknowledge::AfterCommit };
 
-        // On the cluster port, groups execute their shares independently, unless the run may be cut short.
+        // The standalone port keeps the pipeline's order across groups. On the cluster port, each group
+        // executes its commands independently, unless replies with data may stop the run early.
         let is_ordered = self.session.listener_kind == ListenerKind::Standalone
             || run.writes.iter().any(Command::may_return_data);
         // A `DEL` that is too large for a transaction is one step with several writes, and cannot resume
@@ -443,15 +452,17 @@ impl Executor<'_> {
         let written = self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await;
         for ok in written.results.iter().flatten() {
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
-            // After `WAIT` has returned 0, the client must repeat its write, and not only the `WAIT`.
+            // `WAIT` returns 0 while this flag is set, because an asynchronous write may have been lost.
+            // Only a new write clears the flag, so the client must repeat its write, and not only the
+            // `WAIT`.
             if self.session.uses_wait && only_replies_ok && !matches!(ok.reply, Reply::Rejected(_)) {
                 self.session.has_async_write = false;
             }
             self.session.written_groups.insert(ok.group);
         }
 
-        // Writes to several groups may share a transaction, whose results name only one of them. A write that
-        // has failed may have been applied.
+        // `WAIT` must then cover all groups. Writes to several groups may share a transaction, whose
+        // results name only one of them, and a write that has failed may still have been applied.
         if run.spans_slots() || written.results.iter().any(Result::is_err) {
             self.session.written_groups = GroupFilter::ALL;
         }

@@ -1,7 +1,8 @@
 //! Pops from the first non-empty of some keys, as `LMPOP` and `BLPOP` do.
 //!
-//! The keys are read first, so that empty ones cost no log entry. The pop then has the condition that its key
-//! is still the first that exists. Pushes and pops that do not change this cause no conflict.
+//! The keys are read first, so that no log entry is written if all are empty. The pop is then a write with
+//! the condition that its key is still the first that exists. Concurrent pushes and pops cause a conflict
+//! only if they change which key that is.
 
 use quorate_api::error::Result;
 use quorate_commands::plan::PopPlan;

@@ -1,4 +1,5 @@
-//! Validates a command, and adds it to the run or queues it for `EXEC`.
+//! Validates a command, and adds it to the current run or queues it for `EXEC`. A *run* is a sequence of
+//! consecutive commands that the executor sends to the node as one request.
 
 use bytes::Bytes;
 use quorate_api::error::Result;
@@ -25,7 +26,7 @@ use crate::server::ServerCommand;
 use crate::session::{ListenerKind, WriteScope};
 use crate::{acl, databases, pipeline_needs, redirect, server, transaction, waiting};
 
-/// What follows from offering a command to a run.
+/// The result of trying to add a command to a run.
 pub(super) enum Next {
     /// The command has joined the run, and so may the next one.
     Continue,
@@ -44,7 +45,8 @@ pub(super) enum Alone {
 
 impl Executor<'_> {
     /// Lets this node's cluster metadata catch up if a command names a database that the node does not know
-    /// yet. A key that looks like such a number only costs a read of the metadata.
+    /// yet. Any numeric argument is taken for a database number; a false match only costs a read of the
+    /// metadata.
     pub(super) async fn catch_up_to_databases(&mut self, frame: &Frame) {
         if self.session.listener_kind == ListenerKind::Cluster || self.caller.is_err() {
             return;
@@ -58,8 +60,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Checks and plans a command, and adds it to the run if it can join. Changes nothing else but the open
-    /// transaction.
+    /// Checks and plans a command, and adds it to the run if it can join. Nothing is executed yet, although
+    /// the command may open a transaction, be queued in it, or abort it.
     pub(super) fn add_to_run(
         &mut self,
         run: &mut CommandRun,
@@ -176,7 +178,8 @@ impl Executor<'_> {
 
         match entry.kind {
             CommandKind::Data(command) => self.add_data(run, entry.row, command, &frame[1..]),
-            // A run that is cut short resumes at a `MULTI`, which could not restore the watched keys.
+            // `MULTI` joins the run only without watched keys. A run that stops early is resumed at its
+            // `MULTI`, and by then `EXEC` would have cleared the watched keys.
             CommandKind::Server(ServerCommand::Multi)
                 if run.may_mix && self.session.queue.is_none() && self.session.watched.is_empty() =>
             {
@@ -192,7 +195,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Fails a command that uses data. Commands such as `SELECT` and `MULTI` are executed, so that the
+    /// Handles a command of a pipeline that is refused because it needs a group without a quorum. A command
+    /// that uses data fails. Commands such as `SELECT` and `MULTI` are still executed, so that the
     /// connection has the state that its client expects.
     #[cold]
     fn check_in_refused_batch(
@@ -289,7 +293,8 @@ impl Executor<'_> {
             mode = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
-        // A planner does not know the cluster, on which the terms for an idempotency record depend.
+        // For `CACHE.ONCE`, fill in the memory budget and the group of the idempotency record. They depend
+        // on the cluster's state, which a planner does not know.
         if let Ok(Plan::Write { commands, .. }) = &mut planned
             && let [Command::Idempotent(once)] = &mut commands[..]
         {
@@ -314,7 +319,9 @@ impl Executor<'_> {
             {
                 return Ok(Next::End);
             }
-            // Outside the log, keys in several groups need a snapshot of their own.
+            // A read of keys in several groups can join the run only if it goes through the log, or if the
+            // origin has replaced an unavailable cache. Otherwise it is executed alone, to get a consistent
+            // snapshot.
             Ok(Plan::Read { ref mut reads, builder })
                 if mode == ExecutionMode::Shared
                     && (reads.len() == 1
@@ -325,12 +332,14 @@ impl Executor<'_> {
                 run.is_read_only |= !run.is_next_loggable;
                 run.push_read(row, reads, self.session.read_consistency(), builder);
             }
-            // A miss ends the run, so no write may follow this read.
+            // `CACHE.GET` with `FILL` joins the run as a read. If it misses, the run ends there, so no
+            // write may follow it.
             Ok(Plan::Wait(WaitPlan::Fill(fill))) if run.writes.is_empty() => {
                 run.is_read_only = true;
                 let read = self.read(fill.key.clone(), ValuePart::Full);
                 run.push_step(row, Step::Read(1, waiting::hit_reply(), Some(Box::new(fill))));
-                // The reads after a miss would be repeated, and count twice towards the rate limit.
+                // If the key is probably missing, end the run now. The reads after a miss would be
+                // repeated, and count twice towards the rate limit.
                 let is_missing = run.capacity > 1 && node.estimate_read_bytes(&read.key, &read.part) == 0;
                 run.reads.push(read);
                 return Ok(if is_missing { Next::End } else { Next::Continue });
@@ -371,8 +380,8 @@ fn fits_one_transaction(deletes: &[Command]) -> bool {
     deletes.len() <= ATOMIC_DELETE_KEYS_MAX && bytes <= ATOMIC_DELETE_BYTES_MAX
 }
 
-/// Returns the namespaces that a command may write to. Reads count too, so that the flags need not be
-/// searched.
+/// Returns the namespaces that a command may write to, for `WAITAOF`. Every data command counts as a write,
+/// which saves searching its flags.
 fn write_scope(entry: &CommandEntry) -> WriteScope {
     match entry.kind {
         CommandKind::Data(_) if entry.spec.has(Property::WritesOtherDatabase) => WriteScope::Any,

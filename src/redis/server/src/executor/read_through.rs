@@ -1,4 +1,5 @@
-//! Read-through for `GET` and `MGET`: fetches missing keys from the origin in namespaces that have a loader.
+//! Read-through for `GET` and `MGET`. If a namespace has a *loader*, missing keys are fetched from the
+//! *origin* (the database or service behind the cache) and stored, before the executor reads them as usual.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::join_all;
@@ -54,7 +55,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Returns whether the origin has served a key of this run in place of the unavailable cache.
+    /// Returns whether a key of the current commands was fetched directly from the origin, because its
+    /// group is unavailable.
     pub(super) fn has_bypassed(&self) -> bool {
         self.uncached
             .as_ref()

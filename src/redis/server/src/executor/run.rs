@@ -1,8 +1,13 @@
-//! A run: consecutive commands of a pipeline that are sent to the node as one request.
+//! A run: consecutive commands of a pipeline that are sent to the node as one request. The executor adds
+//! commands to a `CommandRun`, submits its reads or writes, and then builds each command's reply from its
+//! `Step`.
 //!
-//! A run without writes is a list of reads. From its first write on, it is a list of store commands, in which
-//! a read is a `Get` (a *logged read*). Each step of such a run has at most one store command, so a run that
-//! is cut short never stops within a Redis command. The exception is a `DEL` that is too large for a
+//! A run without writes is a list of reads. From its first write on, it is a list of *store commands*
+//! (commands of the state machine, which go through the Raft log). A read then becomes a `Get` command, a
+//! *logged read*, so that it keeps its position among the writes.
+//!
+//! The node may stop such a run early, between two store commands. Each Redis command therefore has at most
+//! one store command, so that none is executed in part. The exception is a `DEL` that is too large for a
 //! transaction, which is a run of its own.
 
 use std::mem::take;
@@ -29,8 +34,8 @@ pub(super) enum Step {
     Ready(Value),
     Rejected(Value),
     Queued,
-    /// The command consumes this many of the run's read results or, if the run has writes, one write result.
-    /// With a plan, it acquires a fill lease if it misses.
+    /// The command consumes this many of the run's read results or, if the run has writes, one write
+    /// result. With a `FillPlan`, the command tries to acquire the key's fill lease if it misses.
     Read(usize, ReadReplyBuilder, Option<Box<FillPlan>>),
     /// The command consumes this many of the run's write results.
     Write(usize, WriteReplyBuilder),
@@ -53,7 +58,8 @@ pub(super) struct CommandRun {
     pub(super) is_read_only: bool,
     /// The index of the `MULTI` of the open transaction, if it is in this run.
     pub(super) multi_at: Option<usize>,
-    /// The number of commands that could join the run.
+    /// The number of commands that remained in the batch when the run began, which is the most that can
+    /// join it.
     pub(super) capacity: usize,
     /// Whether reads, writes and `MULTI` blocks may share the run.
     pub(super) may_mix: bool,
@@ -101,8 +107,8 @@ impl CommandRun {
         self.is_next_loggable && reserve(&mut self.read_bytes, sizes)
     }
 
-    /// Accounts for the reads that a first write would move to the log. Returns `false` if the run must end
-    /// before it.
+    /// Accounts for the run's earlier reads, which become logged reads when its first write is added.
+    /// Returns `false` if they are too large for the log, so that the run must end before that write.
     pub(super) fn reserve_earlier_reads(&mut self, node: &ClusterNode) -> bool {
         reserve(
             &mut self.read_bytes,
@@ -182,7 +188,7 @@ impl CommandRun {
         add(&mut self.writes, command, self.capacity);
     }
 
-    /// Returns the number of keys that the first command which reads has.
+    /// Returns the number of keys of the run's first read command.
     pub(super) fn first_command_reads(&self) -> usize {
         let count =
             |(_, step): &(_, Step)| if let Step::Read(count, ..) = step { Some(*count) } else { None };
@@ -226,7 +232,8 @@ fn may_commit_alone(write: &Command) -> bool {
     }
 }
 
-/// Appends an item. The second one reserves a slot for each command, which is what most commands need.
+/// Appends an item. When the second item is added, capacity is reserved for one item per command, which is
+/// what most runs need. A single item needs no allocation.
 #[inline(always)]
 fn add<T>(all: &mut Few<T>, item: T, commands: usize) {
     if all.len() == 1 {

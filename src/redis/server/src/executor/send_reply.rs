@@ -1,5 +1,8 @@
-//! Builds and writes the replies of a run, so that a large one neither stalls the event loop nor is copied as
-//! a whole.
+//! Builds and writes the replies of a run (consecutive commands that were executed as one request).
+//!
+//! A large reply must neither stall the event loop nor be copied as a whole. It is therefore built on
+//! another thread and encoded in pieces. If it is the last reply of its run, the rest may be left in
+//! `Session::large_reply`, from which the connection sends it as the client reads.
 
 use bytes::BytesMut;
 use quorate_api::error::Result;
@@ -21,7 +24,8 @@ pub(super) fn is_large(reply: &Value, bytes: usize) -> bool {
 }
 
 impl Executor<'_> {
-    /// Builds the reply to a read, off the event loop if that takes long. That stops if the client has gone.
+    /// Builds the reply to a read, off the event loop if that takes long. The work on large collections is
+    /// cancelled if the client has gone.
     pub(super) async fn build_read_reply(
         &self,
         mut results: Vec<Result<ReadOk>>,
@@ -32,8 +36,9 @@ impl Executor<'_> {
         cost.build(self.shared, self.session, move || read_reply(&context, &mut results, builder)).await
     }
 
-    /// Writes the reply to a read that is heavy, or that has missed and needs a `fill`. No later reply may be
-    /// written if this leaves a `large_reply` in the session, or blocks it.
+    /// Writes the reply to a read that is slow to build, or that has missed and must acquire the fill lease
+    /// that `fill` describes. If this leaves a `large_reply` in the session, or blocks the session, the
+    /// caller must write no later reply.
     pub(super) async fn send_slow_read(
         &mut self,
         row: Option<usize>,
@@ -48,7 +53,8 @@ impl Executor<'_> {
         };
         let reply = match range {
             Ok(Some(range)) => {
-                // From here on, only the node's frozen view may keep the collection alive.
+                // From here on, only the copy-on-write view that `range` reads from may keep the collection
+                // alive.
                 drop(results);
                 self.shared.metrics.record_call(row, &Value::OK, self.elapsed());
                 let reply = LargeReply::of_range(range, self.session);
@@ -80,7 +86,8 @@ impl Executor<'_> {
         }
     }
 
-    /// Writes a reply of `bytes` that is not large, unless the client is evicted for it.
+    /// Writes a reply of `bytes` that is not large. Nothing is written if charging it to the client memory
+    /// limit gets the client disconnected.
     pub(super) fn write_small(&mut self, reply: &Value, bytes: usize, out: &mut BytesMut) {
         if self.session.reply_mode != ReplyMode::On || self.session.reserve_output(out.len() + bytes) {
             self.session.write_reply(reply, out);
@@ -91,7 +98,8 @@ impl Executor<'_> {
         if self.session.reply_mode != ReplyMode::On {
             return self.session.write_reply(&Value::Null, out);
         }
-        // Invalidations are written around the replies of a run, and must not wait for the client to read.
+        // The replies of a tracking client are not streamed. Its invalidations are written before and after
+        // the replies of a run, and must not wait for the client to read.
         let may_stream = is_last && self.session.streams_replies && self.session.tracking.is_none();
         let start = out.len();
         while self.session.reserve_output(out.len()) {

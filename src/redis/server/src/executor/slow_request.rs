@@ -1,5 +1,5 @@
-//! Describes a run for the slow log. The description is built from the run's commands after it has ended, so
-//! a fast run pays nothing for it.
+//! Describes a run (consecutive commands that were executed as one request) for the slow log. The
+//! description is built from the run's commands after it has ended, so a fast run pays nothing for it.
 
 use bytes::Bytes;
 use quorate_commands::planners::spec::KeyPositions;
@@ -18,7 +18,8 @@ use crate::command_table::CommandKind;
 use crate::server::{ScriptSource, ServerCommand};
 use crate::session::Session;
 
-/// The session state that describes a run, but that the run may change.
+/// The session state that is needed to describe a run. It is saved at the start, because the run may change
+/// it.
 pub(super) struct RunStart {
     /// The namespace of the run's first command.
     pub(super) namespace: NamespaceId,
@@ -84,7 +85,8 @@ fn key_of(frame: &Frame) -> Option<&Bytes> {
     }
 }
 
-/// Returns the digest or the name by which a command calls a script. The text of a script may contain values.
+/// Returns the SHA-1 or the function name by which a command calls a script. The text of a script is never
+/// logged, because it may contain values.
 fn script_name(frame: &Frame) -> Option<String> {
     let entry = command_table::find(&frame[0])?;
     let script = frame.get(1).filter(|script| script.len() <= SCRIPT_BYTES_MAX)?;

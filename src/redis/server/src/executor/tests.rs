@@ -1,4 +1,5 @@
-//! What a request costs on the path from its connection to its batch.
+//! Tests that limit the number of allocations for one request, on the path from its connection to its
+//! batch.
 
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,8 +1,9 @@
-//! Sends a tracking client the invalidations for its own writes before the replies to those writes.
+//! Sends a client that uses `CLIENT TRACKING` the invalidations for its own writes, before the replies to
+//! those writes.
 //!
-//! The node's change feed is milliseconds behind the leaders, and in that time the client would read its
-//! stale copy. So after a write that may affect a cached key, the connection fetches the latest changes of
-//! that key's group.
+//! Invalidations normally come from the node's change feed, which is milliseconds behind the leaders. In
+//! that time a client that has just written a key would still read its old cached copy. So after a write
+//! that may affect a cached key, the connection fetches the latest changes of that key's group.
 
 use bytes::BytesMut;
 use quorate_cluster::ClusterNode;
@@ -12,7 +13,8 @@ use crate::RespShared;
 use crate::pubsub::PushMessage;
 use crate::session::Session;
 
-/// Writes the invalidations for a command run whose replies start at `replies_at` in `out`.
+/// Writes the invalidations for the commands that were just executed, whose replies start at `replies_at`
+/// in `out`.
 pub(super) async fn write_invalidations(
     shared: &RespShared,
     node: &ClusterNode,
@@ -31,10 +33,11 @@ pub(super) async fn write_invalidations(
             session.write_push(PushMessage::Invalidation(None), &shared.broker, out);
         }
         let message_bytes = out.len() - replies_end;
-        // Moves the invalidations in front of the run's replies.
+        // Move the invalidations in front of the replies.
         out[replies_at..].rotate_right(message_bytes);
         if is_redirected {
-            // Lets the `REDIRECT` target send the invalidations before these replies.
+            // Yield, so that the `REDIRECT` target can send the invalidations before these replies are
+            // sent.
             tokio::task::yield_now().await;
         }
     }

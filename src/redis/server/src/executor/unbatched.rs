@@ -1,5 +1,9 @@
-//! Executes the commands that cannot share a run: server, keyspace, multi-step and blocking commands, and
-//! reads of keys in several groups.
+//! Executes the commands that cannot be batched with their neighbours into one request to the node (a
+//! *run*): server, keyspace, multi-step and blocking commands, and reads of keys in several groups.
+//!
+//! Scripts and multi-step commands run on an *overlay*: on a worker thread, against private copies of their
+//! keys. The overlay is also the fallback for a write that is too costly for the Raft log, or a pop that
+//! keeps conflicting.
 
 use std::borrow::Cow;
 
@@ -208,8 +212,8 @@ impl Executor<'_> {
     }
 }
 
-/// Returns whether a command may write. If it is executed alone, the groups that it writes to are not
-/// recorded.
+/// Returns whether a command may write. The groups to which an unbatched command writes are not recorded,
+/// so `WAIT` must then assume all groups.
 fn may_write(entry: &CommandEntry) -> bool {
     entry.writes
         || entry.spec.has(Property::WritesAnyKey)

@@ -79,7 +79,8 @@ impl RespMetrics {
         let bucket = (u64::BITS - elapsed_us.saturating_sub(1).leading_zeros()) as usize;
         row.latencies[bucket.min(LATENCY_BUCKETS - 1)].fetch_add(1, Relaxed);
         row.total_us.fetch_add(elapsed_us, Relaxed);
-        // A store for each call would make the threads contend for the cache line.
+        // Load the flag first, because a store for each call would make the threads contend for its cache
+        // line.
         if !self.has_new_calls.load(Relaxed) {
             self.has_new_calls.store(true, Relaxed);
         }

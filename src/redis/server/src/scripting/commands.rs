@@ -46,8 +46,8 @@ pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[
     let Some(copy) = read_only_libraries(call, requests) else {
         return eval_with(call, LibraryView::default(), requests).await;
     };
-    // Functions that cannot write run while the libraries are confirmed, because their replies can be
-    // discarded.
+    // Read-only functions need not wait until a linearizable read has confirmed this node's copy of the
+    // libraries. They run meanwhile, and run again if the copy turns out to be outdated.
     let functions = call.node.functions();
     let confirm = async {
         match functions.read().await {

@@ -1,7 +1,11 @@
 //! Executes a batch of jobs on a worker thread, within their limits on time and reply size.
 //!
-//! A transaction has one time limit and one reply budget for all its commands. Outside of a transaction, each
-//! command has its own. No command runs past the request deadline of the batch.
+//! A *job* is what one client has submitted: scripts, commands or a `MULTI` block, each of which is a
+//! *step*. All jobs of a batch run against one *overlay*, which has private copies of their keys and
+//! buffers their writes. The scheduler commits the overlay afterwards.
+//!
+//! A transaction has one time limit and one reply budget for all its commands. Outside of a transaction,
+//! each command has its own. No command runs past the request deadline of the batch.
 
 use std::sync::Arc;
 

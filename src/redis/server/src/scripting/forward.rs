@@ -1,8 +1,12 @@
-//! Forwards scripts to the leader of their first key. All scripts for a key then share one queue, and most of
-//! their reads are local.
+//! Forwards a *job* (the scripts or multi-step commands of one client) to the node that leads the group of
+//! its first key. All scripts for a key then share one queue, and most of their reads are local. `run` is
+//! the sending side, and `serve` the receiving side.
 //!
-//! The leader commits a job's replies and writes atomically, under a proposal of the client's node. That node
-//! recovers them if the response is lost, or runs the job itself once the group has fenced the proposal.
+//! A job that writes must take effect exactly once, even if the leader's response is lost. The client's
+//! node therefore opens a *proposal*: an id under which the group stores a result for that node. The leader
+//! commits the job's writes and its replies atomically under this proposal. If the response is lost, the
+//! client's node queries the group. Either the group has the replies, or it *fences* the proposal, which
+//! means that it will refuse it from now on. In that case the client's node can safely run the job itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -104,14 +108,14 @@ pub(super) async fn run(
     let proposal = (!is_read_only).then(|| node.delegate(group));
 
     // The leader extends the deadline of a command on large values, so this node must wait longer too. The
-    // call still ends if the leader fails.
+    // request still ends early if the leader fails.
     let mut extended = if job.has_only_commands() {
         Deadline::on_worker(deadline, node.request_timeout())
     } else {
         Deadline::fixed(deadline)
     };
 
-    // Sends only the SHA-1s first, and the script texts if the leader does not have them.
+    // Send only the SHA-1s first, and the script texts if the leader does not have them.
     for with_texts in [false, true] {
         let request = ForwardRequest {
             user,
@@ -210,8 +214,8 @@ fn decode_replies(encoded: Bytes, step_count: usize) -> Result<Vec<Value>, Decod
     Ok(replies)
 }
 
-/// Converts steps to their wire form, or returns `None` if one already has its reply. Each script's text is
-/// included at most once.
+/// Converts steps to their wire form. Returns `None` if the job cannot be forwarded, because a step already
+/// has its reply or is a `PUBLISH`. Each script's text is included at most once.
 fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedStep>> {
     let mut texts_sent = BTreeSet::new();
     let mut forwarded = Vec::with_capacity(steps.len());
@@ -286,7 +290,8 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let delegator = request.proposal.map(|(group, tag)| Delegator { group, tag, protocol });
     let job = ScriptJob { delegator, ..ScriptJob::new(actor, steps, deadline) };
 
-    // A proposal commits once, so the steps cannot be retried separately here. The sender does that.
+    // A proposal can commit only once, so the steps of a failed job cannot be retried separately here. The
+    // sender does that.
     match shared.scripts.run(node, Arc::new(job)).await {
         Ok(replies) => {
             let mut out = vec![EXECUTED];

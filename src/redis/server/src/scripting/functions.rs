@@ -129,13 +129,15 @@ impl LibraryView {
     }
 }
 
-/// Refuses the libraries of a namespace that has its own to a user that is limited to other namespaces.
+/// Checks that the user may read and call the libraries of `namespace`. The numbered databases share the
+/// libraries of the default namespace, which every user may call. Any other namespace has its own, which
+/// are refused to a user that is limited to other namespaces.
 fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     if owner_of(namespace) == DEFAULT_NAMESPACE { Ok(()) } else { check_ownership(call, namespace) }
 }
 
-/// Refuses a change of libraries unless the user holds every namespace that calls them. A function runs with
-/// the permissions of its caller.
+/// Checks that the user may change the libraries of `namespace`. It must have access to every namespace
+/// that uses them, because a function runs with the permissions of the user who calls it.
 fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     let is_held =
         |own: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && own.contains(&namespace);
@@ -227,7 +229,8 @@ impl Change {
                     if libraries.iter().any(|earlier| earlier.name == library.name) {
                         return Err(Value::err(format_args!("Library '{}' already exists", library.name)));
                     }
-                    // Short code can register many functions, so the size of the payload does not limit this.
+                    // Short code can register many long names and descriptions, so the size of the payload
+                    // does not limit their total.
                     text_bytes += library.functions.values().map(text_len).sum::<usize>();
                     if text_bytes > LIBRARIES_BYTES_MAX {
                         return Err(Value::err(format_args!(

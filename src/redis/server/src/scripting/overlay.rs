@@ -1,8 +1,14 @@
 //! The transaction overlay of a running script: private copies of the keys that it has accessed, with its
 //! buffered writes.
 //!
+//! A script runs on a worker thread, and each of its `redis.call`s is executed here. A key is loaded from
+//! the cluster when it is first used, and added to the *read set*. The command then runs on the copy in
+//! `scratch`. A large collection is loaded without its elements (it is *omitted*); see `remote.rs`. `MULTI`
+//! blocks and commands that cannot go directly through the Raft log use an overlay in the same way.
+//!
 //! Nothing changes in the cluster until [`Overlay::commit`], which succeeds only if every key that was read
-//! is unchanged. The script then takes effect atomically at that moment.
+//! is unchanged. The script then takes effect atomically at that moment. Otherwise the scheduler makes
+//! another attempt with a new overlay. It first *latches* the keys, which makes other writes to them wait.
 
 mod keyspace;
 mod memory;
@@ -79,8 +85,8 @@ pub(super) struct Savepoint {
     messages: usize,
 }
 
-/// The read set and buffered writes of one attempt of a script or transaction. It is large and changes owners
-/// often, so it is always boxed.
+/// The read set and buffered writes of one attempt of a script or transaction. It is large and often moved,
+/// so it is always boxed.
 pub(super) struct Overlay {
     node: ClusterNode,
     runtime: Handle,
@@ -107,14 +113,14 @@ pub(super) struct Overlay {
     expiry_lock: Option<ExpiryLock>,
     /// Whether a key in the read set is a large collection.
     has_large_collections: bool,
-    /// The bytes of `scratch` that are large collections as they were read. They usually share a replica's
-    /// memory.
+    /// The part of the size of `scratch` that consists of large collections, as they were when read. It is
+    /// exempt from the limit on copied bytes, because such collections usually share a replica's memory.
     shared_bytes: u64,
     /// Counts the collections that were fetched from other nodes towards this node's memory.
     fetch_charges: Vec<TransferCharge>,
     /// The size of the largest collection that one command has created. The limits on bytes exempt it.
     largest_result_bytes: usize,
-    /// The number of dry runs at other nodes so far.
+    /// The number of commands that were sent to other nodes so far, as dry runs on their large collections.
     remote_calls: usize,
     /// Whether a command of a Redis Cluster client has named a key outside that client's slot.
     has_left_slot: bool,
@@ -258,8 +264,9 @@ impl Overlay {
         self.read_set.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Returns the hashes in the read set whose fields expire, and whose elements this node can read while
-    /// they are locked.
+    /// Returns the hashes in the read set that have expiring fields. An expiring field changes its hash,
+    /// which would cause a conflict, so the next attempt locks them with `lock_expiry`. Only hashes whose
+    /// elements this node can read while they are locked are returned.
     pub(super) fn expiring_hashes(&self) -> Vec<Key> {
         let is_readable = |key: &&Key| {
             let is_small = |entry: Entry| entry.len <= SMALL_COLLECTION_BYTES_MAX as u64;
@@ -357,10 +364,12 @@ impl Overlay {
         Ok(())
     }
 
-    /// Makes the commands run by the wall clock of a group's leader, if this node's clock differs from it.
-    /// Otherwise this node would decide whether a Unix time has passed. No key may have been added yet.
+    /// Sets the overlay's time to the wall clock of a group's leader, if this node's clock differs too much
+    /// from it. Otherwise this node's clock would decide whether a Unix expiry time has passed. Call this
+    /// before any key is added.
     fn adopt_leader_clock(&mut self, group: GroupId) {
-        // The meta group stands in for a group that has no replica here, because every node has its log.
+        // If the group has no replica on this node, use the leader of the meta group instead, because every
+        // node has that group's log.
         let replicas = &self.node.storage().replicas;
         let replica = replicas.get(group).or_else(|| replicas.get(META_GROUP));
         let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };
@@ -643,7 +652,9 @@ impl Overlay {
         Ok(found)
     }
 
-    /// Tries a command on a collection of more than `bytes_max`, without building a larger reply than that.
+    /// Returns whether the reply to a read of a collection would exceed `bytes_max`. This is tested only
+    /// for a collection that is larger than that, by executing the read under a budget, so no larger reply
+    /// is built.
     fn reply_exceeds(&self, key: &Key, part: &ValuePart, bytes_max: usize) -> bool {
         let ValuePart::Call(call) = part else { return false };
         if self.scratch.entry(key, &ValuePart::Metadata).is_none_or(|entry| entry.len <= bytes_max as u64) {
@@ -702,9 +713,11 @@ impl Overlay {
 
     /// Returns whether all conditions were true at one time, without locking their keys.
     ///
-    /// The groups are queried at different times, which suffices only for conditions that were true before.
-    /// That of a write intent becomes true later, so one group could confirm it after another has confirmed
-    /// the state before its commit.
+    /// The groups are queried at different times. That suffices if every condition was already true before
+    /// the first query. But a stale read may have returned a *write intent* (the uncommitted write of a
+    /// cross-group transaction), whose condition becomes true only later. One group could then confirm the
+    /// state after that transaction, when another has confirmed the state before it. If that is possible,
+    /// the conditions are checked twice.
     fn validate(
         &self,
         watched: &[(Key, Condition)],
@@ -728,8 +741,8 @@ impl Overlay {
     }
 
     /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
-    /// hold. Returns `false` on a conflict. Staging large values extends the deadline, but the commit does
-    /// not begin after `commit_by`.
+    /// hold. Returns `false` on a conflict. Large values are sent to their groups first (*staged*), which
+    /// extends the deadline, but the commit does not begin after `commit_by`.
     ///
     /// # Errors
     /// Fails like any write.
@@ -745,7 +758,9 @@ impl Overlay {
         optimistic.stage(&mut commands).await?;
         let deadline = optimistic.deadline.at();
 
-        // The fence of a forwarded script expires, so its commit must not be arbitrarily late.
+        // The sender of a forwarded script may have fenced its proposal, which makes the group refuse this
+        // commit, and then run the script itself. A fence expires, so the commit must not be arbitrarily
+        // late.
         if Instant::now() > commit_by {
             return Err(deadline_exceeded());
         }
@@ -756,7 +771,8 @@ impl Overlay {
         let reads = self.read_set.iter().filter(|_| !is_valid);
         let mut watched: Vec<_> = reads.chain(watched).cloned().collect();
 
-        // A forwarded script that left no record may run again, so one that only publishes must commit too.
+        // Without writes, validating the reads is enough, except for a forwarded script that publishes. It
+        // must commit a record of its replies, or its sender might run it again and publish twice.
         let lock = self.expiry_lock.take();
         if commands.is_empty() && lock.is_none() && (delegation.is_none() || self.messages.is_empty()) {
             return if watched.is_empty() { Ok(true) } else { self.validate(&watched, deadline).await };

@@ -1,8 +1,10 @@
-//! The queues of the script scheduler. A job waits behind the running batch with the same first key.
+//! The queues of the script scheduler. A *job* (the scripts of one client) waits behind the running batch
+//! that has the same first key. The waiting jobs then form the next batch, which has one commit, so a hot
+//! key causes no conflicts between them.
 //!
-//! A job whose keys span groups also waits behind a running batch with which it shares another key.
-//! Separately, they would conflict, and then take turns at a whole cross-group commit each. In one queue they
-//! share the next commit.
+//! A job whose keys span groups also waits behind a running batch with which it has any other key in
+//! common. If the two ran separately, they would conflict, and then each would need a whole cross-group
+//! commit of its own, one after the other. In one queue, such jobs share the next commit.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

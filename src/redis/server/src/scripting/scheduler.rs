@@ -1,5 +1,10 @@
-//! The script scheduler. It queues jobs by their keys, executes each queue in batches, and retries a
-//! batch that conflicts with another writer.
+//! The script scheduler, which also has the node's script cache.
+//!
+//! A *job* is what one client submits at once: script calls, multi-step commands or a `MULTI` block. Jobs
+//! that may write are queued by their keys, and each queue is executed in *batches* that have one commit.
+//! An attempt of a batch copies the keys into an *overlay*, runs the jobs against it on a worker thread,
+//! and commits their writes if nothing that they read has changed. After a conflict, the batch *latches*
+//! its keys, which makes other writes to them wait, and tries again.
 
 mod sharing;
 
@@ -85,20 +90,20 @@ struct QueuedJob {
     reply_tx: oneshot::Sender<JobReplies>,
 }
 
-/// The contention that a queue has seen since it was last empty. It selects how a cross-group batch begins,
-/// because a failed commit costs several round trips.
+/// Whether a queue has had a conflict since it was last empty. If so, its cross-group batches latch their
+/// keys before the first attempt, because a failed cross-group commit costs several round trips.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Contention {
     None,
-    /// There are other writers. An optimistic commit would wait behind their latches, fail, and then wait
-    /// again.
+    /// There are other writers. A commit without latches would wait behind their latches, fail, and then
+    /// wait again for its own.
     Conflicted,
 }
 
 /// The script scheduler and script cache of a node.
 pub(crate) struct ScriptScheduler {
     threads: Arc<WorkerPool>,
-    /// The bytes of writes that wait for their commit.
+    /// Limits the bytes of each owner's writes that wait for their commit.
     results: PermitShares<Owner>,
     cache: Mutex<ScriptCache>,
     cache_bytes_max: usize,
@@ -116,7 +121,8 @@ impl std::fmt::Debug for ScriptScheduler {
 #[derive(Debug, Default)]
 struct ScriptCache {
     by_sha: BTreeMap<String, Arc<Script>>,
-    /// Comparing a text is far cheaper than hashing it. Function libraries are not in this index.
+    /// The scripts by their text, because comparing a text is far cheaper than computing its SHA-1.
+    /// Function libraries are not in this index.
     by_text: BTreeMap<Bytes, Arc<Script>>,
     bytes: usize,
 }
@@ -176,7 +182,8 @@ impl ScriptScheduler {
         self.on_reserved_worker(node, owner, deadline, |_| work()).await
     }
 
-    /// Like [`Self::on_worker`], but the work may keep its share of the threads.
+    /// Like [`Self::on_worker`], but the work may take its `ThreadShare` (its owner's right to use the
+    /// thread), which delays the owner's next work until that is dropped.
     async fn on_reserved_worker<T: Send + 'static>(
         &self,
         node: &ClusterNode,
@@ -424,8 +431,9 @@ impl OptimisticWork for ScriptBatch<'_> {
         }
         overlay.load(std::mem::take(&mut self.keys)).await?;
 
-        // Jobs that cannot write need only a snapshot, so they release the latches before they run. A script
-        // that follows changing data to other keys each time never has a snapshot of them all.
+        // Read-only jobs need only a consistent snapshot, so they release the latches before they run.
+        // After `READ_ONLY_RUNS_MAX` runs they keep them, because a script that uses changing data to
+        // choose its next keys might otherwise never get a snapshot of them all.
         if is_read_only && self.runs < READ_ONLY_RUNS_MAX {
             if let Some(_latches) = optimistic.latches.take() {
                 overlay.fetch_omitted().await?;
@@ -446,8 +454,9 @@ impl OptimisticWork for ScriptBatch<'_> {
         let run_by = overlay.deadline();
         let owner = Owner { user: jobs[0].user_share(), is_long };
 
-        // While a large result waits for memory, its thread builds no other. With latches it must not wait,
-        // because the earlier results may need those keys.
+        // If the batch writes much, it keeps its thread until there is memory for the writes, so that its
+        // owner cannot produce more of them meanwhile. A batch with latches must not wait like that,
+        // because the batches that hold the memory may need its keys to commit.
         let may_wait = optimistic.latches.is_none();
         let executed = scheduler.on_reserved_worker(node, owner.clone(), run_by, move |thread| {
             let (overlay, results) = execute::batch(&batch, overlay)?;
@@ -537,7 +546,8 @@ impl ScriptJob {
         Self { actor, steps, watched: Vec::new(), is_transaction: false, delegator: None, deadline }
     }
 
-    /// Returns whether the job has neither scripts nor the time limit of a transaction.
+    /// Returns whether the job consists only of data commands outside `MULTI`. The time limit of scripts
+    /// does not apply to such a job.
     pub(super) fn has_only_commands(&self) -> bool {
         !self.is_transaction && self.steps.iter().all(|step| matches!(step.work, StepWork::Data(..)))
     }

@@ -1,8 +1,12 @@
 //! The worker thread pool for scripts, which keeps them from blocking the async runtime.
 //!
-//! Each owner uses at most one thread per CPU, and its further work waits in a queue. A thread takes the next
-//! work from that queue without a turn of the event loop. Concurrent batches therefore finish together, and
-//! their commits share a log entry.
+//! Threads are divided among *owners*: a user's scripts are one owner, and its commands on large values are
+//! another. Work needs a *share*, the right to use one thread, and each owner has one share per CPU. Its
+//! further work waits in the owner's queue.
+//!
+//! A thread takes the next work from that queue directly, without waiting for an iteration of the event
+//! loop. Concurrent batches therefore finish at about the same time, and their commits fit in one log
+//! entry.
 //!
 //! A panic fails only the task that caused it. The thread continues with the next task.
 
@@ -24,7 +28,8 @@ use crate::session::Session;
 /// The stack size of a worker, in bytes. Nested pattern matching needs most of it.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Takes the share if the owner's next work must not begin yet.
+/// Work for a thread. It gets its share as the argument, and may take it to keep the owner's next work from
+/// beginning yet.
 type Work = Box<dyn FnOnce(&mut Option<ThreadShare>) + Send>;
 
 /// The worker threads. They start on first use, and stop when the pool and its shares are dropped.
@@ -49,10 +54,10 @@ pub(super) struct ThreadShare {
     owner: Owner,
 }
 
-/// The clients that have one share of the pool in common.
+/// The unit to which the limit on threads applies: one user, and one kind of work.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Owner {
-    /// The user's [share](quorate_auth::User::share).
+    /// The [name](quorate_auth::User::share) under which the user's resources are counted.
     pub(super) user: String,
     /// Whether the work is a command on large values, which may run far longer than a script.
     pub(super) is_long: bool,
@@ -99,7 +104,7 @@ impl WorkerPool {
         )
     }
 
-    /// Returns the work if it has got a share, and queues it if not.
+    /// Returns the work if its owner has a free share, so that it can start. Otherwise queues it.
     fn admit(&self, owner: &Owner, deadline: Instant, work: Work) -> Option<Work> {
         let mut owners = self.owners.lock();
         let queue = owners.entry(owner.clone()).or_default();
@@ -119,7 +124,8 @@ impl WorkerPool {
         match self.threads.get() {
             // The threads end only after this sender is dropped.
             Some(Some(threads)) => drop(threads.send((work, share))),
-            // A simulation has one thread, so its scripts cannot wait for a key that they have not declared.
+            // There are no worker threads in a simulation, which runs on one thread. Its scripts therefore
+            // cannot block to load a key that they have not declared.
             _ => blocking::spawn(move || work(&mut Some(share))),
         }
     }

@@ -54,7 +54,8 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
     let users = call.node.users();
 
     let file = || call.shared.config.acl_file.as_deref().ok_or_else(|| Value::err(NO_FILE));
-    // A weak password can be found from its hash, which would give the caller the rights of its user.
+    // A caller sees the password hashes only of users who hold no more than it does. A weak password can be
+    // found from its hash, which would give the caller the rights of that user.
     let shows_passwords = |user: &User| caller.lacks_of(user).is_none();
     let find = async |name: &Bytes| -> Result<Option<User>, Value> {
         Ok(users.list().await?.all().into_iter().find(|user| user.name().as_bytes() == name))
@@ -131,14 +132,15 @@ pub(super) async fn set_default_password(call: &mut Call<'_>, password: &[u8]) -
     set_user(call, DEFAULT_USER.as_bytes(), &[Bytes::from_static(b"resetpass"), rule.into()]).await
 }
 
-/// Applies a change before its command returns. The caller's own connection still gets the reply.
+/// Applies a change of users to this node's connections before the command that made it returns. If the
+/// caller has deleted its own user, its connection still gets the reply before it closes.
 fn enforce(call: &mut Call<'_>) {
     let _ = acl::current(call.node.authenticator(), call.session, call.context.wall_ms);
     refresh_clients(call.shared);
 }
 
-/// Applies the current users to the connections that send no commands: closes those of deleted users, and
-/// those with a subscription that is no longer allowed.
+/// Applies the current users to all connections, including idle ones that would not notice a change. Closes
+/// the connections of deleted users, and those with a subscription that is no longer allowed.
 pub(crate) fn refresh_clients(shared: &RespShared) {
     let Some(node) = shared.node() else { return };
     for clients in [&shared.standalone, &shared.cluster] {

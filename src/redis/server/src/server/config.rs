@@ -127,8 +127,9 @@ fn table(call: &Call<'_>) -> SettingTable {
 }
 
 fn get(table: &SettingTable, patterns: &[Bytes]) -> Value {
-    // redis_exporter sends `CONFIG GET *`, and then exports two series for each of the more than 1,000
-    // databases, even if it is empty. Without the setting it does so for 16, and for any other that has keys.
+    // Hide `databases` from `CONFIG GET *`, which `redis_exporter` sends. With the setting, it exports two
+    // series for each of the more than 1,000 databases, even if that is empty. Without the setting it does
+    // so only for 16, and for any other that has keys.
     let hides_databases = patterns.iter().all(|pattern| pattern == "*");
     let patterns: Vec<Glob> =
         patterns.iter().map(|pattern| Glob::new(&pattern.to_ascii_lowercase())).collect();
@@ -161,7 +162,7 @@ enum SettingChange {
     AllChannels(bool),
     Password(Bytes),
     SpikeThresholdMs(u64),
-    /// A setting of the cluster under its own name, and its new value.
+    /// A setting of the whole cluster, under Quorate's name for it, and its new value.
     Cluster(&'static str, Option<String>),
 }
 

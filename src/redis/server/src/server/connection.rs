@@ -27,8 +27,8 @@ pub(crate) fn ping(arguments: &[Bytes]) -> Value {
     }
 }
 
-/// Returns whether the node is of no use to this connection. Subscriptions and local reads work without a
-/// majority.
+/// Returns whether the node can serve nothing that this connection needs, because it reaches no quorum.
+/// Subscriptions and local reads work without one.
 pub(super) fn is_unavailable(call: &Call<'_>) -> bool {
     call.node.is_unavailable()
         && !call.session.is_subscribed()
@@ -82,7 +82,7 @@ pub(super) fn auth(call: &mut Call<'_>) -> Value {
     }
 }
 
-/// Authenticates the connection. After a failure it keeps its user.
+/// Authenticates the connection. After a failure, the connection keeps its previous user.
 fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<(), Value> {
     let authenticator = call.node.authenticator();
     let client = &call.session.client;

@@ -41,7 +41,8 @@ const SECTIONS: &[Section] = &[
 ];
 const KEYSPACE: &str = "Keyspace";
 const SENTINEL: &str = "Sentinel";
-/// The sections that show the activity of other clients. They need `metrics` or `admin`.
+/// The sections that show the activity of other clients. A user that is limited to some namespaces sees
+/// them only with the right `metrics` or `admin`.
 const RESTRICTED: [&str; 4] = ["Stats", "CPU", "Commandstats", "Errorstats"];
 
 pub(super) async fn run(call: &Call<'_>) -> Value {
@@ -179,9 +180,9 @@ fn memory(call: &Call<'_>, _: &Totals) -> InfoLines {
     lines
 }
 
-/// `loading` agrees with `PING`. The `rdb` fields describe snapshots, and the `aof` fields the log, which has
-/// every write. An I/O error stops the node, so a full disk is the only failure of the log that it can
-/// report.
+/// Returns the section `Persistence`. `loading` is 1 whenever `PING` would fail with `LOADING`. The `rdb`
+/// fields describe snapshots, and the `aof` fields describe the Raft log, which has every write. An I/O
+/// error stops the node, so a full disk is the only failure of the log that it can report.
 fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
     let saves = call.node.storage().save_status();
     let status = |has_failed| if has_failed { "err" } else { "ok" };
@@ -227,7 +228,8 @@ fn replication(call: &Call<'_>, _: &Totals) -> InfoLines {
         role.into_iter().chain([line("connected_slaves", 0)]).collect()
     };
     let mut lines = cluster::replication_info(call).unwrap_or_else(alone);
-    // The nodes of a cluster share one history. No node has the id 0.
+    // All nodes of a cluster report the same replication id, because they share one history. It is built
+    // like the id of node 0, which does not exist.
     lines.extend(call.node.storage().cluster_id().map(|id| line("master_replid", redis_node_id(&id, 0))));
     lines
 }

@@ -39,7 +39,8 @@ const HELP: &[&str] = &[
     "    Return the number of subscribers of each shard channel.",
 ];
 
-/// The type tags of the messages and queries between nodes. [`COMMIT_ORDER`] is the next one.
+/// The type tags of the messages and queries between nodes. [`COMMIT_ORDER`] is another such tag, so it
+/// must differ from these.
 const PUBLISH: u8 = 0;
 const SPUBLISH: u8 = 1;
 const TOPICS: u8 = 2;
@@ -133,7 +134,7 @@ pub(super) async fn publish(call: &Call<'_>, is_shard: bool) -> Value {
 }
 
 /// Sends keyspace notifications to all nodes. Each node checks its subscribers' permission for the keys.
-/// Returns whether any node has a subscriber that is catching up.
+/// Returns whether any node has a subscriber with a backlog, for which further notifications should pause.
 pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batch: &KeyEventBatch) -> bool {
     let mut body = vec![KEY_EVENTS];
     put_value(&mut body, &(batch.group, batch.previous, batch.is_after_loss));

@@ -1,7 +1,11 @@
 //! The Redis Sentinel protocol: `SENTINEL` and the `+switch-master` event.
 //!
-//! Replies have the shapes of Redis Sentinel's. Fields that do not apply are omitted. The first five keep
-//! their positions, because some clients index the RESP2 array.
+//! Quorate needs no Sentinels, but imitates them so that Sentinel clients can fail over. Every node acts as
+//! a Sentinel, and reports one node as the *master* to which clients should connect. That is not a Raft
+//! role: every node accepts writes.
+//!
+//! Replies have the shapes of Redis Sentinel's. Fields that do not apply are omitted. The first five fields
+//! keep their positions, because some clients index the RESP2 array.
 
 use bytes::Bytes;
 use quorate_cluster::{SentinelNode, SentinelView};
@@ -106,16 +110,17 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     }
 }
 
-/// Predis sends its reads to any node that `SENTINEL SLAVES` lists, and fails them if that node's role is
-/// `master`. With an empty list it uses the master. Most of its versions do not name their library.
+/// Returns whether the client may be Predis, most of whose versions do not name their library. Predis sends
+/// its reads to any node that `SENTINEL SLAVES` lists, and fails them if that node reports the role
+/// `master`, as every node does. It therefore gets an empty list, with which it uses the master.
 fn may_be_predis(call: &Call<'_>) -> bool {
     let [library, _] = &*call.session.client.library.lock();
     library.is_empty() || library.starts_with(b"predis")
 }
 
-/// Returns whether an `INFO` may be the one with which ioredis checks a new connection. It rejects a node
-/// whose role is not the one that it has requested from a Sentinel, but accepts one that reports none. Every
-/// node serves both roles.
+/// Returns whether an `INFO` may be the one with which ioredis checks a new connection. The reply then
+/// omits the role. ioredis rejects a node whose role is not the one that it has requested from a Sentinel,
+/// but accepts a node that reports none, and every node can serve both roles.
 pub(super) fn is_role_check(call: &Call<'_>) -> bool {
     call.arguments.is_empty() && call.session.client.library.lock()[0].starts_with(b"ioredis")
 }

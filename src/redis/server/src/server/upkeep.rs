@@ -87,7 +87,8 @@ fn parse_shutdown_options(arguments: &[Bytes]) -> Result<[bool; 5], Value> {
     Ok(OPTIONS.map(|option| arguments.iter().any(|argument| is_keyword(argument, option))))
 }
 
-/// Saves once no other save is running. That one may not cover the latest writes.
+/// Waits until no other save is running, and then saves. The other save is not enough, because it may not
+/// include the latest writes.
 async fn save_after_others(call: &Call<'_>) -> Result<(), SaveError> {
     loop {
         match save_now(call).await {

@@ -69,10 +69,10 @@ async fn count_followers(call: &mut Call<'_>) -> Result<(WaitOptions, FollowerCo
     Ok((options, count))
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: returns how many replicas are known to have synced every write of
-/// the connection. The first number stands for one member of the majority, and the second for the others. In
-/// the weaker replication modes, waiting would not help: a write may have been lost since it was
-/// acknowledged.
+/// `WAITAOF numlocal numreplicas timeout`: returns how many replicas are known to have synced every write
+/// of the connection. In the replication mode `sync`, a majority has: the first number stands for one
+/// member of that majority, and the second for the others. In the weaker modes, both numbers are 0. Waiting
+/// would not help there, because a write may have been lost since it was acknowledged.
 pub(super) async fn wait_aof(call: &mut Call<'_>) -> Value {
     let [local, replicas, timeout] = call.arguments else { return Value::err("syntax error") };
     match (number(local), number(replicas), number(timeout)) {

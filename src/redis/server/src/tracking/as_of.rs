@@ -1,12 +1,15 @@
-//! Decides whether a reply includes a change of its key.
+//! Decides whether a reply to a client already includes a given change of its key. `CLIENT TRACKING` must
+//! invalidate the client's cached reply only if it does not.
 
 use quorate_node::ReadOk;
 use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, Revision};
 
-/// The place of a reply or a change in the history of a key. The default is before every change.
+/// The position of a reply or a change in the history of a key. The default is before every change.
 ///
-/// A read outside the log knows its revision. A command in the log knows only the key's version, because a
-/// cross-group transaction replies before its writes get a revision. Each is compared only with its own kind.
+/// There are two measures: the *revision*, a position in the history of the key's group, and the key's
+/// *version*. A read outside the Raft log knows its revision. A command in the log knows only the version,
+/// because a cross-group transaction replies before its writes get a revision. Revisions are compared only
+/// with revisions, and versions with versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AsOf {
     revision: Revision,
@@ -26,7 +29,8 @@ impl AsOf {
     }
 
     pub(super) fn change(change: &ChangeRecord) -> Self {
-        // Expiry and eviction do not advance the counter, so they count as the next change.
+        // Expiry and eviction do not advance the revision or the version. Add 1 to both, so that a reply
+        // from just before the removal does not seem to include it.
         let is_uncounted =
             matches!(change.kind, ChangeKind::Removed(_, RemovalCause::Expire | RemovalCause::Evict));
         let step = u64::from(is_uncounted);

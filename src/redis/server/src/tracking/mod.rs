@@ -1,14 +1,14 @@
-//! The server side of client-side caching (`CLIENT TRACKING`): records which clients of this node cache which
-//! keys, and sends them invalidations.
+//! The server side of client-side caching (`CLIENT TRACKING`): records which clients of this node cache
+//! which keys, and sends them invalidations.
 //!
 //! A tracking client receives an invalidation within [`Tracker::timeout`] of a change, or is disconnected.
-//! Writes never wait for this. While any client tracks keys, one task consumes the change feed of all groups
-//! ([`quorate_node::Watches::watch`]).
+//! Writes never wait for this. While any client tracks keys, one task consumes the *change feed*, the
+//! stream of changes in all groups ([`quorate_node::Watches::watch`]).
 //!
-//! [`AsOf`] orders invalidations against replies. Changes that arrive while a client's read is in flight are
-//! only recorded. Once the reply is known, an invalidation follows the reply if a change was newer.
-//! A client therefore never caches a value after its invalidation, and gets no invalidation for a change that
-//! its value already includes.
+//! A change can arrive before or after the reply to a concurrent read, so both have a position in the key's
+//! history, an [`AsOf`]. Changes that arrive while a client's read is in flight are only recorded. Once the
+//! reply is known, an invalidation follows the reply if a change was newer. A client therefore never caches
+//! a value after its invalidation, and gets no invalidation for a change that its value already includes.
 //!
 //! A client receives invalidations only for keys that its user may read.
 
@@ -231,7 +231,8 @@ impl Tracker {
     }
 
     /// Queues the invalidations for every write to these slots that has been acknowledged so far. Returns
-    /// `false` if that failed, or if the groups, which come from the slot table, do not own the slots.
+    /// `false` if that failed, or if `written.groups` do not own all the slots, because they came from an
+    /// outdated slot table.
     pub(crate) async fn catch_up(
         &self,
         node: &ClusterNode,

@@ -1,4 +1,9 @@
 //! The client-side caching state of one connection (`CLIENT TRACKING`), and its invalidation messages.
+//!
+//! The executor calls `begin_run` before each *run* (consecutive commands that it executes as one request),
+//! which registers their keys with the node's `Tracker`. It then records the version that each reply
+//! reflects. After the run, `written_slots` and `take_stale_keys` determine which invalidations must
+//! precede and follow the replies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +53,8 @@ pub(crate) struct Tracking {
     pub(crate) redirect: Option<Arc<RespClient>>,
     /// The `CLIENT CACHING` choice for the next command.
     pub(crate) caching: Option<bool>,
-    /// The keys that the current run reads or writes, each with the state in its first reply.
+    /// The keys that the current run reads or writes, each with the position in its history that its first
+    /// reply reflects, once that is known.
     in_flight: BTreeMap<Bytes, Option<AsOf>>,
     /// The cached keys that the current run may change.
     written: WrittenKeys,
@@ -197,7 +203,8 @@ impl Tracking {
     ) {
         for (key, reply) in replies {
             if let Some(key) = key {
-                // Record 0 for a read that found nothing, or a later write's version would be used.
+                // Record version 0 for a read that found nothing. Otherwise the version of a later write in
+                // the run would be taken for that of the first reply.
                 self.record_reply(key, AsOf::version(version_of(reply).unwrap_or(0)));
             }
         }

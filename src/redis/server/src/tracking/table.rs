@@ -1,4 +1,6 @@
-//! The table of the keys that clients have cached. Its memory counts towards the node's limit for client
+//! The table of `CLIENT TRACKING`: for each key, the clients that have cached it, and how old their copies
+//! are. An `AsOf` is the position of a reply or a change in a key's history, so a client is notified only
+//! of changes that its copy does not include. The table's memory counts towards the node's limit for client
 //! memory.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,9 @@
 //! `KEYS`, `SCAN`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL` in scripts and transactions.
 //!
-//! The overlay decides whether the keys that it holds exist. All other keys are listed by a linearizable scan
-//! that the commit does not validate, so a listing is not isolated from other clients. A flush deletes the
-//! listed keys one by one, which lets it commit and roll back like any other write.
+//! The overlay has private copies of the keys that the script has used, and may have created or deleted
+//! them. For those keys, the copies decide what a listing shows. All other keys are listed by a
+//! linearizable scan that the commit does not validate, so a listing is not isolated from other clients. A
+//! flush deletes the listed keys one by one, which lets it commit and roll back like any other write.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +47,8 @@ impl Overlay {
         }
     }
 
-    /// Does not load the key, because that would be an access.
+    /// Returns the reply to `OBJECT FREQ` or `OBJECT IDLETIME`. The key is not loaded into the overlay,
+    /// because that would count as an access.
     fn key_statistic(&mut self, key: &Key, statistic: AccessStatistic) -> Result<Value, Value> {
         self.check_time().map_err(Value::err)?;
         let reply = if self.scratch.has(key) {
@@ -94,8 +96,8 @@ impl Overlay {
         Ok((keys.collect(), page.next))
     }
 
-    /// Passes the keys of a namespace to `visit` in pages, until it returns `false`. Returns whether it never
-    /// did. Keys without the `prefix` may be left out.
+    /// Passes the keys of a namespace to `visit` in pages, until `visit` returns `false`. Returns `true` if
+    /// that never happened. Keys without the `prefix` may be left out.
     fn visit_keys(
         &mut self,
         namespace: NamespaceId,

@@ -1,9 +1,9 @@
 //! Redis's rules for scripts when memory is full.
 //!
-//! A command that may need memory is refused only until the script's first write, so that a worker can still
-//! move a job out of a queue. The node that runs the script applies the rules if it is full itself. The
-//! leaders that commit it may be other nodes, so the commit also records whether the rules would have let it
-//! run.
+//! A command that may need memory is refused only until the script's first write, so that a queue worker's
+//! script can still move a job out of its queue. The node that runs the script applies the rules if its own
+//! memory is full. The leaders that commit the script may be other nodes, so the commit also states whether
+//! the script could have run on a full node. A full leader refuses it otherwise.
 
 use quorate_cluster::ClusterNode;
 use quorate_commands::planners::spec::Spec;

@@ -1,11 +1,13 @@
-//! Large collections that stay at another node.
+//! Lets a script use a large collection that is stored on another node, without copying it.
 //!
-//! The overlay has only the metadata of such a key. Each command on it is a dry run at the leader, after the
-//! earlier commands on that key, and the commit contains the commands. The elements are loaded if this node's
-//! replica has them, or if a command needs them all.
+//! The overlay (the script's private copies of its keys) has only the metadata of such a key, which is
+//! called *omitted*. Each command on it is sent to the key's leader as a *dry run*: the leader executes the
+//! script's earlier commands on that key and then this one, returns the reply, and changes nothing. The
+//! script's commit later contains the commands themselves. The elements are loaded only if this node's
+//! replica has them, if a command needs them all, or if a dry run is not possible.
 //!
-//! No read here returns an older version than the one in the read set. If it returns a newer one, the attempt
-//! continues, and fails validation.
+//! No read here returns an older version than the one that the script first read. If it returns a newer
+//! one, the attempt continues, and fails validation at the commit.
 
 use quorate_commands::planners::keys::type_of;
 use quorate_commands::protocol::Value;
@@ -41,8 +43,9 @@ impl Overlay {
         Ok(self.scratch.entry(key, part))
     }
 
-    /// Reads the [`ValuePart::UnixTime`] of a key whose expiry times were moved by `shift_ms` when it was
-    /// loaded. That kept its TTLs, so only its group knows the exact Unix times.
+    /// Reads the [`ValuePart::UnixTime`] of a key. Loading the key moved its expiry times by `shift_ms` to
+    /// the overlay's clock. That preserved its TTLs but not its exact Unix times, which must be read from
+    /// its group.
     fn read_unix_time(&mut self, key: &Key, shift_ms: i64) -> Result<Option<Entry>, Value> {
         let stored = self.runtime.clone().block_on(self.read_current(key, ValuePart::UnixTime));
         let stored = stored.map_err(|failed| self.fail(failed))?;
@@ -112,7 +115,9 @@ impl Overlay {
         Ok(removed)
     }
 
-    /// Returns an entry with the reply to `call`, or else loads the elements. Blocks the worker thread.
+    /// Provides what a command needs from an omitted collection. Returns an entry with the reply to `call`
+    /// if a dry run has produced one. Otherwise loads the elements and returns `None`. Blocks the worker
+    /// thread.
     fn need(&mut self, key: &Key, call: Option<&CollectionCall>) -> Result<Option<Entry>, Value> {
         if let Some(failed) = &self.failed {
             return Err(failed.clone());

@@ -1,8 +1,9 @@
 //! Server commands in scripts, such as `INFO` and `PUBSUB`.
 //!
-//! A script may call every command that does not have Redis's `noscript` flag. Those that the overlay does
-//! not buffer run at once, on a temporary session. Only `SLOWLOG RESET` changes anything else, and it is
-//! harmless to repeat.
+//! A script may call every command that does not have Redis's `noscript` flag. Writes and messages are
+//! buffered until the script commits, but the commands here run at once, on a temporary session, and run
+//! again if the script is retried. That is safe, because only `SLOWLOG RESET` changes anything outside the
+//! session, and it is harmless to repeat.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Weak;

@@ -1,12 +1,15 @@
-//! Shared batches, in which concurrent scripts on different keys have one overlay and one commit
-//! (`docs/design/scripting.md`).
+//! Shared batches, in which concurrent scripts on different keys have one overlay (their private copies of
+//! keys) and one commit. Creating and committing an overlay costs about as much as running a short script,
+//! so sharing it saves much of the work (`docs/design/scripting.md`).
 //!
-//! Each script in a shared batch is at the head of the queue of its first key. Only later scripts on that key
-//! wait behind it, and two batches never have a first key in common.
+//! The scheduler has a queue for each first key of a script. Each script in a shared batch is at the head
+//! of its own queue. Only later scripts on that key wait behind it, and two batches never have a first key
+//! in common.
 //!
-//! A shared batch makes one attempt. If anything could make one script delay or fail the others, the batch is
-//! abandoned, and each script runs in its own queue. That happens only while nothing has been applied or can
-//! still be, so no script takes effect twice, and the proposals of forwarded scripts are still open.
+//! A shared batch makes one attempt. If anything could make one script delay or fail the others, the batch
+//! is *abandoned*, and each script runs separately in its own queue. That happens only if it is certain
+//! that the batch has not been applied and never will be. No script therefore takes effect twice, and a
+//! script that another node forwarded can still commit under that node's proposal.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -43,7 +46,7 @@ struct Class {
     group: GroupId,
 }
 
-/// The scripts of an open batch, each with the key of its queue.
+/// A batch that is still collecting scripts. Each script is stored with the key of its queue.
 #[derive(Default)]
 struct OpenBatch {
     class: Option<Class>,
@@ -64,19 +67,22 @@ pub(super) struct Sharing {
 impl Class {
     /// Returns `None` for a job that shares no batch with jobs on other keys.
     fn of(node: &ClusterNode, job: &ScriptJob) -> Option<Self> {
-        // A pipeline has many scripts for its overlay and its commit already.
+        // Only a job of a single script joins. The scripts of a pipeline already share an overlay and a
+        // commit among themselves.
         let [JobStep { work: StepWork::Script(_), context, keys }] = &job.steps[..] else { return None };
         if job.is_transaction || node.spans_groups(keys) || has_rate_limit(node, context.namespace) {
             return None;
         }
 
-        // Other nodes may have to wait for the keys, and their copies are more often outdated.
+        // Only the group's leader forms shared batches. Other nodes may have to wait for the keys, and
+        // their copies are more often outdated.
         let group = node.group_of(keys.first()?).ok().filter(|&group| node.storage().leads(group))?;
         Some(Self { user: job.actor.caller.as_ref().ok()?.id(), namespace: context.namespace, group })
     }
 }
 
-/// A rate limit would admit and charge a commit once, however many scripts it contains.
+/// Returns whether a namespace has a rate limit. Its scripts share no batch, because the limit would admit
+/// and charge a commit once, however many scripts it contains.
 fn has_rate_limit(node: &ClusterNode, namespace: NamespaceId) -> bool {
     let requests = node.requests();
     if !requests.writer.admission.rates.is_enabled() {
@@ -223,15 +229,17 @@ impl OptimisticWork for SharedBatch<'_> {
             Overlay::new(self.node.clone(), optimistic, actor, context, Consistency::Local, SCRIPT_KEYS_MAX);
         let (mut overlay, results) = self.execute(overlay).await?;
 
-        // Messages and other groups make a commit wait for further nodes, and large values make it slow.
+        // Abandon a batch whose commit would be slow: Pub/Sub messages and keys of other groups make it
+        // wait for further nodes, and large values take long to replicate.
         let is_small = overlay.written_bytes() <= self.jobs.len() * SCRIPT_SMALL_RESULT_BYTES_MAX
             && overlay.copied_bytes() <= SHARED_BATCH_BYTES_MAX;
         if !is_small || !overlay.is_confined() {
             return Err(abandoned());
         }
 
-        // The commit of a latch holder is rejected instead of waiting for a key. With an empty set of
-        // latches, one key that a slow script has latched therefore does not delay the whole batch.
+        // A latch is a claim on keys that makes other writes wait. A commit that holds latches itself is
+        // rejected instead of waiting. Taking an empty set of latches therefore keeps one key that a slow
+        // script has latched from delaying the whole batch.
         let deadline = optimistic.deadline.at();
         optimistic.latches = Some(self.node.latch(&[], deadline).await?);
 
