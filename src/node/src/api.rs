@@ -1,5 +1,8 @@
-//! The node API used by the protocol adapters. A call times out at its deadline, unless progress has extended
-//! it (see [`Deadline`]). Errors state whether the request may have been applied.
+//! The node API that the protocol adapters (HTTP and RESP) call: reads, writes, scans and imports, and the
+//! accessors of the node's components.
+//!
+//! A call times out at its deadline, unless progress has extended it (see [`Deadline`]). Errors state
+//! whether the request may have been applied.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +81,8 @@ impl Node {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Drops what the protocol adapters have registered, because it refers to the node.
+    /// Drops the RESP server and the metrics callbacks that the protocol adapters have registered. They
+    /// refer to the node, and would otherwise keep it from being freed.
     pub fn detach_adapters(&self) {
         self.inner.metrics_sources.lock().clear();
         self.inner.resp_bridge.close();
@@ -152,11 +156,11 @@ impl Node {
         written.results
     }
 
-    /// Executes the leading commands of a pipeline. They may include reads and transactions, and each fails
-    /// individually.
+    /// Executes the commands of a pipeline, or only the first of them, in which case the result says why it
+    /// stopped. They may include reads and transactions, and each fails individually.
     ///
-    /// [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data or
-    /// is in a `sync` namespace.
+    /// [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data
+    /// or is in a `sync` namespace.
     pub async fn write_pipeline(
         &self,
         writes: &[Command],
@@ -199,8 +203,8 @@ impl Node {
     }
 
     /// Executes the reads of a pipeline. Unless they are `local` or `ordered-pipelines` is off, they appear
-    /// to execute in order, even across groups. To limit memory use and time, they may stop after the first
-    /// `required`.
+    /// to execute in order, even across groups. The first `required` reads always get a result. The others
+    /// may be left unexecuted, to limit memory use and time.
     pub async fn read_pipeline(
         &self,
         reads: &[Read],
@@ -294,13 +298,11 @@ impl Node {
         self.inner.requests.views.local_collection(key, version)
     }
 
-    /// Returns a key's entry with all its elements, at this version or a later one. Returns `None` if the key
-    /// has changed and is no longer a collection. Progress extends the deadline. Also returns the charge for
-    /// a copy from another node, which the caller keeps for as long as the entry.
+    /// Returns a collection's entry with all its elements, at this version or a later one. Returns `None`
+    /// if the key has changed and is no longer a collection. Progress extends the deadline.
     ///
-    /// # Errors
-    /// `not-ready`, `no-leader` or `moving` if the key's group is unavailable, or `timeout` if the transfer
-    /// from another node fails or stalls.
+    /// If the collection was copied from another node, the returned `TransferCharge` accounts for the
+    /// memory of the copy. The caller keeps it for as long as it keeps the entry.
     pub async fn fetch_collection(
         &self,
         key: &Key,
@@ -318,10 +320,11 @@ impl Node {
         Ok((entry, charge))
     }
 
-    /// Returns a reader for the reply if `found` is the result of a heavy range read.
+    /// If `found` is the result of a range read that is too large to return at once, such as `HGETALL` of a
+    /// large hash, returns a reader that produces the reply piece by piece.
     ///
     /// # Errors
-    /// If the node has too many frozen views.
+    /// If the node has too many frozen views (copy-on-write clones from which such replies are read).
     pub fn range_reader(&self, found: &ReadOk) -> Result<Option<RangeReader>> {
         self.inner.requests.views.range_reader(found)
     }
@@ -518,7 +521,7 @@ impl Node {
         &self.inner.storage
     }
 
-    /// Returns the router, for requests to a specific group.
+    /// Returns the request path: the router, the reader, the writer and the transaction coordinator.
     pub fn requests(&self) -> &Arc<Requests> {
         &self.inner.requests
     }

@@ -1,5 +1,7 @@
-//! Deadlines, their extensions, and their conversion to timeouts.
-//! A message contains a timeout, because the clocks of nodes differ.
+//! The deadlines of requests: how progress extends them, and how they are passed between nodes.
+//!
+//! The clocks of nodes differ, so a message contains the remaining time instead of the deadline. The sender
+//! converts with `millis_until`, and the receiver with `deadline_in`.
 
 use std::time::Duration;
 
@@ -34,7 +36,8 @@ pub(crate) fn with_transfer_time(timeout: Duration, bytes: usize) -> Duration {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
     at: Instant,
-    /// The time that [`Self::renew`] leaves for the next step.
+    /// The time that [`Self::renew`] leaves for the next step of the work, such as the transfer of one
+    /// chunk.
     timeout: Duration,
     cap: Option<Instant>,
 }
@@ -62,8 +65,9 @@ impl Deadline {
         self.at
     }
 
-    /// Returns how long to wait for another node that extends its own copy of this deadline. If the
-    /// extensions have no limit, that is the deadline itself, because the node may have failed.
+    /// Returns how long to wait for another node that extends its own copy of this deadline: until the
+    /// limit of the extensions. If they have no limit, returns the current deadline, because the wait for a
+    /// failed node must end.
     pub fn latest(self) -> Instant {
         self.cap.unwrap_or(self.at)
     }
@@ -79,13 +83,13 @@ impl Deadline {
         self.extend_to(Instant::now() + self.timeout);
     }
 
-    /// Adds the time that the request has spent on its own work.
+    /// Extends the deadline by the time that the request has spent working rather than waiting.
     pub fn exclude(&mut self, work: Duration) {
         self.extend_to(self.at + work);
     }
 
-    /// Returns when another attempt will have ended, if it extends the deadline like one that took
-    /// `previous`. It may take twice as long.
+    /// Returns what the deadline would be after another attempt, if the previous attempt has extended it by
+    /// `previous`. The estimate allows the next attempt to take twice as long.
     pub(crate) fn after_another_attempt(mut self, previous: Duration) -> Instant {
         self.exclude(2 * previous);
         self.at

@@ -13,7 +13,8 @@ pub const METADATA_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a peer may take to send its copy of the cluster metadata, before another one is queried.
 pub(crate) const METADATA_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a forbidden request waits to learn whether its namespace has a new number, which it may use.
+/// How long a request that was refused as `forbidden` waits for newer metadata. In that metadata, the name
+/// of its namespace may resolve to a new number, which the caller is allowed to use.
 pub(crate) const FORBIDDEN_RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of named namespaces created over the lifetime of a cluster.
 pub const NAMESPACES_MAX: usize = 10_000;
@@ -59,7 +60,8 @@ pub const KEY_EVENTS_PAUSE: Duration = Duration::from_millis(5);
 /// How long subscribers that are reading may delay one burst of keyspace events. One that needs longer falls
 /// behind.
 pub const KEY_EVENTS_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a remote leader waits for a blocked client before the client's node repeats the request.
+/// How long a leader waits for an element on behalf of another node's blocked client. That node then
+/// repeats its request.
 pub const REMOTE_BLOCK_MAX: Duration = Duration::from_secs(5);
 /// How long a leader remembers the cancellation of a blocked client's wait, in case it has overtaken the
 /// wait.
@@ -68,7 +70,7 @@ pub const WAIT_CANCELLATION_KEPT: Duration = Duration::from_secs(1);
 pub const OPERATIONS_KEPT_MAX: usize = 64;
 /// Maximum bytes of the queries that share one request to a leader. A larger query has a request of its own.
 pub const SHARED_QUERY_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of forwarded scripts in one frame.
+/// Maximum number of forwarded scripts that share one RPC, which is called a frame.
 pub const FRAME_SCRIPTS_MAX: usize = 64;
 /// Maximum bytes of a forwarded script, or of its response, in a frame with others. A larger one has its own.
 pub const FRAME_SCRIPT_BYTES_MAX: usize = 16 << 10;
@@ -82,36 +84,41 @@ pub const GROUP_COMMIT_YIELDS_MAX: usize = 4;
 pub const META_VOTERS_MAX: usize = 5;
 /// How often a write that waits for its reply checks whether the group has another leader.
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// How often a request tries to find the leader of a group that is down: at two replicas, and at a node that
-/// they name.
+/// The number of attempts to reach the leader of a group that is down: at two replicas, and at a node that
+/// they name as the leader.
 pub const OUTAGE_ATTEMPTS: usize = 3;
-/// When a client should repeat a request that needs such a group, in ms.
+/// The time after which a client should repeat a request that needs a group that is down, in ms.
 pub const OUTAGE_RETRY_AFTER_MS: u64 = 1000;
 /// Pause before a request looks for its group's leader again.
 pub const ROUTE_PAUSE: Duration = Duration::from_millis(10);
-/// Interval at which a leader checks whether a latch has lost its holder or its leadership.
+/// Interval at which a leader checks whether a latch must end, because the holder's node is down or the
+/// leadership is lost. A latch is a transaction's claim on keys in the leader's memory, which makes other
+/// writes to them wait.
 pub const LATCH_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long before its deadline a request stops waiting for a latched or locked key, at most.
+/// The longest margin before its deadline at which a request stops waiting for a latched or locked key. The
+/// margin lets the refusal reach the sender in time.
 pub const KEY_WAIT_MARGIN_MAX: Duration = Duration::from_millis(200);
-/// A command of up to this many chunks is written as one log entry. A larger one is staged first.
+/// A command of up to this many chunks is written as one log entry. A larger command is *staged*: it is
+/// first stored in the group chunk by chunk, and then executed by one small entry.
 pub const UNSTAGED_CHUNKS_MAX: usize = 8;
 /// The most chunks of one large value that are proposed at a time.
 pub const STAGED_CHUNKS_IN_FLIGHT: usize = 4;
-/// A pass that copies changes to large values counts as short if it has at most this many chunks.
+/// A cross-group write of a large value copies it in passes, each with the changes since the previous pass.
+/// It tries to commit once a pass has at most this many chunks.
 pub const CATCH_UP_CHUNKS_MAX: u64 = 8;
 /// The most passes in which a cross-group write catches up with a large value before it latches its keys.
 pub const CATCH_UP_PASSES_MAX: usize = 8;
-/// How much later than its deadline a command on large collections, or the transfer of a script's result, may
-/// end.
+/// The maximum extension of the deadline of a request that occupies a worker thread, such as a command on
+/// large collections or the transfer of a script's result.
 pub const WORKER_EXTENSION_MAX: Duration = Duration::from_secs(45);
-/// The bandwidth for which the timeout of a large message allows.
+/// The lowest bandwidth that the timeout of a large message allows for.
 pub const SLOW_LINK_BYTES_PER_SECOND: usize = 1 << 20;
-/// The most attempts of an optimistic transaction that extend its deadline and then fail.
+/// The maximum number of failed attempts of an optimistic transaction that have each extended its deadline.
 pub const EXTENDED_ATTEMPTS_MAX: usize = 2 * CATCH_UP_PASSES_MAX;
 /// How long a request waits for this node's replica to catch up before it fetches a collection from the
 /// leader.
 pub const FETCH_REPLICA_WAIT_MAX: Duration = Duration::from_millis(100);
-/// How often it checks the replica meanwhile.
+/// How often a request checks this node's replica during `FETCH_REPLICA_WAIT_MAX`.
 pub const FETCH_REPLICA_POLL: Duration = Duration::from_millis(2);
 /// The first pause before the abort of a cancelled transaction is repeated. It doubles each time.
 pub const TXN_ABORT_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -120,12 +127,13 @@ pub const TXN_OVERDUE: Duration = Duration::from_millis(750);
 /// Replaces [`TXN_OVERDUE`] for a transaction that was prepared when a node failed, which may be its
 /// coordinator.
 pub const TXN_OVERDUE_AFTER_FAILURE: Duration = Duration::from_millis(40);
-/// How long the parallel prepares of a first attempt wait for keys, in addition to the round trips between
-/// nodes. They may deadlock, and then give way after this time.
+/// How long the parallel prepares of a transaction's first attempt wait for locked keys, in addition to the
+/// round trips between nodes. Parallel prepares may deadlock, so the attempt aborts after this time.
 pub const TXN_UNORDERED_WAIT: Duration = Duration::from_millis(5);
-/// If the refusal of such a prepare arrives late, it waits again for this multiple of the delay.
+/// If a parallel prepare is refused later than its wait should have ended, the cluster is busy. The prepare
+/// then extends its wait by this multiple of the delay.
 pub const TXN_WAIT_PER_DELAY: u32 = 3;
-/// The limit of each of those two waits.
+/// The upper limit of a parallel prepare's first wait for locked keys, and of the extension of that wait.
 pub const TXN_UNORDERED_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How long a prepare looks for its group's leader before its transaction unlocks the keys of the other
 /// groups.
@@ -147,15 +155,15 @@ pub const TXN_OVERDUE_INTERVAL_AFTER_FAILURE: Duration = Duration::from_millis(1
 /// Maximum number of commit or abort decisions queued for participants. Further transactions are left for the
 /// groups' leaders to resolve.
 pub const TXN_DECISIONS_QUEUED_MAX: usize = 4096;
-/// Maximum number of commands in a commit round of cross-group writes. Further requests wait for the next
-/// one.
+/// Maximum number of commands in a *commit round*, the transaction in which one node commits the
+/// unconditional cross-group writes of many clients. Further requests wait for the next commit round.
 pub const ROUND_COMMANDS_MAX: usize = 16_384;
 /// Maximum estimated size of a commit round, in bytes. A larger prepare would be staged.
 pub const ROUND_BYTES_MAX: usize = 2 << 20;
-/// Replaces [`TXN_UNORDERED_WAIT`] for a commit round, which must first let the requests commit that waited
-/// for the locks of the previous round.
+/// Replaces [`TXN_UNORDERED_WAIT`] for a commit round. It is longer, because the requests that have waited
+/// for the locks of the previous commit round must commit first.
 pub const ROUND_UNORDERED_WAIT: Duration = Duration::from_millis(20);
-/// How long an ordered prepare of a commit round waits for its keys at first.
+/// The initial time for which a commit round waits for locked keys when it prepares its groups in order.
 pub const ROUND_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 /// The factor by which [`ROUND_LOCK_TIMEOUT`] grows each time it was not enough, so that a series of latches
 /// cannot starve a request. A commit round that times out loses its place in the queues of its keys, so the
@@ -164,15 +172,17 @@ pub const ROUND_LOCK_TIMEOUT_FACTOR: u32 = 16;
 /// The requests for a key wait outside the commit rounds once one transaction has locked or latched it for
 /// this long.
 pub const ROUND_BLOCKED_AFTER: Duration = Duration::from_millis(50);
-/// The pause before such a request joins the queue again. It is short enough to notice each new holder.
+/// The pause before a request for such a blocked key joins the queue for commit rounds again. It is short
+/// enough to notice each new holder of the key.
 pub const ROUND_BLOCKED_PAUSE: Duration = Duration::from_millis(20);
-/// How long commit rounds are prechecked after a request has made one fail or has failed a precheck.
+/// After a request has made a commit round fail, or has failed a precheck, commit rounds are prechecked for
+/// this long. In a precheck, the leaders report which requests they would refuse or delay.
 pub const ROUND_PRECHECKED_FOR: Duration = Duration::from_secs(1);
 /// How often the node that runs the commit rounds checks that it knows a recent time of each group.
 pub const ROUND_TIMES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many failures at another node, a request joins the commit rounds of its own node.
 pub const ROUND_FORWARDS_MAX: u32 = 2;
-/// After this time, a pipeline starts no further pass of reads or segment of writes. The caller resubmits the
+/// After this time, a pipeline starts no further batch of its reads or writes. The caller resubmits the
 /// rest with a new deadline.
 pub const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Maximum attempts of a consistent multi-key read that conflicts with cross-group transactions. After that,
@@ -199,12 +209,12 @@ pub const STALE_REFRESH: Duration = Duration::from_millis(100);
 pub const NO_LEADER_RETRY_AFTER_MS: u64 = 150;
 /// Timeout for reading or writing the cluster metadata.
 pub const META_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of retries of a cluster metadata update after conflicts.
+/// Maximum number of attempts of a compare-and-set in the meta group that conflicts with other updates.
 pub const META_CONFLICTS_MAX: usize = 20;
 /// Timeout of administrative RPCs between nodes.
 pub const ADMIN_RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// A group that exceeds its share of memory by more than the share divided by this number reduces the quotas
-/// of the node's other groups.
+/// Once a group exceeds its share of memory by more than the share divided by this number, the quotas of
+/// the node's other groups are reduced.
 pub const SHARE_TOLERANCE_DIVISOR: u64 = 32;
 /// Number of changes after which a group takes a snapshot, however little log they take. A group with more
 /// keys waits for one change for each key.
@@ -238,15 +248,18 @@ pub const DISK_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of measurements of the disk space that are kept. The largest counts, because a measurement that
 /// overlaps a purge misses files.
 pub const VOLUME_SAMPLES: usize = 3;
-/// How often a write that waits for the writes in flight checks the disk again.
+/// How often a write checks the disk again while it waits for the writes in flight to show how much space
+/// they need.
 pub const DISK_ADMISSION_POLL: Duration = Duration::from_millis(1);
-/// While less than this many bytes of data still fit on the disk, the values that a write copies are counted.
+/// While fewer than this many bytes of data still fit on the disk, the leader checks that the values which
+/// `COPY` commands duplicate fit too.
 pub const DISK_COPIES_COUNTED_BELOW_BYTES: usize = 1 << 30;
 /// How long a connection waits for free memory before it reads more of a large request anyway.
 pub const HEAP_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often it checks the memory meanwhile.
+/// How often a connection checks the memory during `HEAP_WAIT_MAX`.
 pub const HEAP_WAIT_POLL: Duration = Duration::from_millis(2);
-/// How often a node looks for changes of its report that no event announces, such as a full disk.
+/// How often a node checks whether its status report to the peers has changed in a way that no event
+/// announces, such as a full disk.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest time for which an idle node suspends a background task.
 pub const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -256,7 +269,8 @@ pub const MIRROR_CLUSTER_ID_BYTES_MAX: usize = 64;
 pub const DISK_FULL_TRANSFERS_MAX: u32 = 5;
 /// How often a node checks for which groups a snapshot is due.
 pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of frozen views of a node, beyond which clients get no further ones.
+/// Maximum number of frozen views of a node, beyond which clients get no further ones. A frozen view is a
+/// copy-on-write clone from which a large value or a backup is read piece by piece.
 pub const FROZEN_VIEWS_MAX: usize = 16_384;
 /// The frozen views of clients may retain `memory-max` divided by this number in data that has since been
 /// deleted or replaced. Beyond that, the largest ones are dropped.
@@ -276,7 +290,8 @@ pub const MEMORY_RESERVE_DIVISOR: u64 = 16;
 /// A full node accepts the scripts that Redis runs when its memory is full, until it exceeds its memory limit
 /// by one part in this many.
 pub const MEMORY_SCRIPT_RESERVE_DIVISOR: u64 = 8;
-/// The gaps in the heap are rounded up to a multiple of this, because each change is reported to the peers.
+/// The bytes lost to heap fragmentation are rounded up to a multiple of this, because each change is
+/// reported to the peers.
 pub const GAP_STEP_BYTES: u64 = 1 << 20;
 /// A leader measures the node's memory again as soon as one of its groups has grown by this many bytes.
 pub const MEMORY_REMEASURE_BYTES: u64 = 1 << 20;
@@ -290,8 +305,9 @@ pub const USERS_BYTES_MAX: usize = 1 << 20;
 /// How often a node confirms with the meta group that its user registry is current. While the meta group is
 /// available, a deleted user is accepted for at most this long.
 pub const USERS_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// Replaces [`USERS_CONFIRM_INTERVAL`] until the cluster has its first user. That arrives through the local
-/// replica, unless the replica is stuck, and is accepted at once only after a recent confirmation.
+/// Replaces [`USERS_CONFIRM_INTERVAL`] until the cluster has its first user. That user normally arrives
+/// through the local replica. The confirmations are still needed: the replica may be stuck, and the user is
+/// accepted at once only if the last confirmation is recent.
 pub const NO_USERS_CONFIRM_INTERVAL: Duration = Duration::from_secs(20);
 /// Delay before a node without a user registry requests it again.
 pub const USERS_RETRY: Duration = Duration::from_millis(100);
@@ -340,11 +356,11 @@ pub const LIBRARIES_MAX: usize = 1024;
 pub const LIBRARIES_BYTES_MAX: usize = 4 << 20;
 /// Maximum bytes of the scripts that a cluster keeps for its clients.
 pub const SCRIPTS_LOADED_BYTES_MAX: u64 = 32 << 20;
-/// The bytes of those that one user may have loaded.
+/// Maximum bytes of the scripts that one user may have loaded.
 pub const SCRIPTS_BYTES_PER_USER_MAX: u64 = SCRIPTS_LOADED_BYTES_MAX / 4;
 /// The number of scripts that one user may have loaded.
 pub const SCRIPTS_PER_USER_MAX: usize = 4096;
-/// How often `SCRIPT LOAD` is tried if other nodes load scripts with the same user meanwhile.
+/// The maximum number of attempts of `SCRIPT LOAD` while other nodes load scripts with the same user.
 pub const SCRIPT_LOAD_ATTEMPTS_MAX: usize = 64;
 /// How long a cluster keeps a script after it was last loaded.
 pub const SCRIPTS_LOADED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);

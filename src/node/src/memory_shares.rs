@@ -1,9 +1,10 @@
-//! The memory quotas of groups.
+//! Computes the memory quota of each group, above which its leader evicts keys.
 //!
-//! Each node's memory is divided among its groups in proportion to their slots. A group's quota is its
-//! smallest share on any of its nodes, so it fits on every replica. A group that cannot evict down to its
-//! share reduces the quotas of the others (`adjust_to_usage`). While its nodes have free memory, a group may
-//! also exceed its share (`MemoryShares::borrowed_quota`).
+//! Each node's memory is divided among its groups in proportion to their slots, which gives each group a
+//! *share* on that node. A group's quota is its smallest share on any of its nodes, so it fits on every
+//! replica. A group that cannot evict down to its share reduces the quotas of the others
+//! (`adjust_to_usage`). While its nodes have free memory, a group may also exceed its share
+//! (`MemoryShares::borrowed_quota`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,7 +64,8 @@ impl<'a> MemoryShares<'a> {
         all
     }
 
-    /// Returns what the other groups leave on the fullest node of this group. It shrinks as they grow.
+    /// Returns the memory that a group may use because the other groups do not need it: what they leave
+    /// free on the fullest of its nodes. This shrinks as they grow.
     fn borrowed_quota(&self, group: GroupId, used: &BTreeMap<GroupId, u64>) -> u64 {
         let left_on = |node: &NodeId| {
             let (max, _) = self.nodes.get(node)?;

@@ -38,8 +38,8 @@ impl Node {
                 let request = wire::decode(body, Decoder::value)?;
                 let requests = self.inner.requests.clone();
                 let holder = from.node;
-                // Latch messages are served in order, because a release that overtook its request would leave
-                // the keys latched until the deadline.
+                // Requests to latch keys (to make other writes to them wait) are served in order, because a
+                // release that overtook its request would leave the keys latched until the deadline.
                 spawn_in_order(
                     async move { requests.coordinator.serve_latch(holder, request, responder).await },
                 );
@@ -120,8 +120,8 @@ impl Node {
                 self.open_in_background(group);
                 Ok(())
             }
-            // A voter that was cleared after a power loss must be able to vote if the leader fails before
-            // rebuilding it.
+            // A voter whose data was cleared after a power loss must be able to vote if the leader fails
+            // before rebuilding it, so open its replica.
             None if self.is_cleared_member(group) => {
                 self.open_in_background(group);
                 Ok(())

@@ -51,12 +51,12 @@ pub struct ReadOk {
     pub group: GroupId,
     /// The entry, or `None` if it is absent or expired.
     pub entry: Option<Entry>,
-    /// The group's revision at the time of the read. For an absent key, this is the argument to
-    /// `Condition::AbsentSince`.
+    /// The group's revision (the value of its change counter) at the time of the read. For an absent key,
+    /// this is the argument to `Condition::AbsentSince`.
     pub revision: Revision,
     /// The revision at which a cross-group transaction last committed in the group.
     pub last_cross_group_commit: Revision,
-    /// The group time of the read, in ms. The entry expires `deadline - time_ms` later.
+    /// The group time of the read, in ms. The entry's remaining TTL is its expiry time minus this.
     pub time_ms: u64,
     /// The consistency level of the read.
     pub consistency: Consistency,
@@ -97,8 +97,8 @@ impl ReadOk {
 pub enum Order {
     /// The order of the pipeline, for every observer and in any number of groups.
     Pipeline,
-    /// The order of the pipeline within each group. Groups execute their shares independently, and to the
-    /// end.
+    /// The order of the pipeline within each group. Each group executes its commands independently of the
+    /// others, and the pipeline never stops early.
     PerGroup,
 }
 
@@ -115,8 +115,8 @@ pub enum Acknowledge {
 }
 
 impl Acknowledge {
-    /// Returns the weakest replication mode that keeps this promise. The writer raises it to the modes of the
-    /// write's namespaces.
+    /// Returns the weakest replication mode that gives this guarantee. The writer strengthens it to the
+    /// modes of the write's namespaces.
     pub(crate) fn weakest_mode(self) -> ReplicationMode {
         match self {
             Self::AfterCommit => ReplicationMode::SemiSync,
@@ -146,8 +146,8 @@ pub enum Stop {
 }
 
 impl<T> Completed<T> {
-    /// Returns the results of the leading commands out of `count`, which have stopped at a limit if they are
-    /// fewer.
+    /// Wraps the results of a pipeline of `count` commands. If there are fewer results, it has stopped at a
+    /// limit.
     pub(crate) fn prefix(results: Vec<Result<T>>, count: usize) -> Self {
         Self { stop: (results.len() < count).then_some(Stop::Limit), results }
     }

@@ -1,4 +1,9 @@
 //! The part of the node API with which a protocol adapter runs transactions of its own, such as scripts.
+//!
+//! These transactions are *optimistic*: they read without locks, and commit on the condition that the keys
+//! are unchanged. After a conflict they *latch* the keys, which makes other writes to them wait. A
+//! transaction that another node has forwarded commits with a *delegation*, which stores its result for
+//! that node in case the response is lost.
 
 use quorate_api::error::Result;
 use quorate_primitives::key::Key;
@@ -43,14 +48,15 @@ impl Node {
 
     /// Commits a transaction, and releases its latches.
     ///
-    /// With latches, the commit does not wait for keys that others have latched or locked, because that could
-    /// deadlock. With a delegation, it makes one attempt. It is rejected with `Rejection::Locked` instead,
-    /// and the caller should latch the keys and try again. If a delegated commit is rejected with
-    /// `Rejection::Missing` or `Rejection::NotOwner`, each node must execute its own part.
+    /// With latches, the commit does not wait for keys that others have latched or locked, because that
+    /// could deadlock. With a delegation, it makes only one attempt. In both cases a conflict is reported
+    /// as `Rejection::Locked`, and the caller should latch the keys and try again. If a delegated commit is
+    /// rejected with `Rejection::Missing` or `Rejection::NotOwner`, each node that has delegated must
+    /// execute its own request.
     ///
     /// # Errors
-    /// As for [`Self::write`]. After an unknown outcome, the transaction is applied either completely or not
-    /// at all.
+    /// As for [`Self::write`]. After an unknown outcome, the transaction is applied either completely or
+    /// not at all.
     pub async fn commit(
         &self,
         mut txn: Txn,

@@ -1,4 +1,10 @@
-//! Repeats a request that has resolved the name of a namespace in old metadata.
+//! Repeats a request that has resolved the name of a namespace with outdated metadata.
+//!
+//! A node resolves names in its local copy of the cluster metadata, which may be old. A new name may then
+//! be unknown, or a name may resolve to a namespace that has been deleted. The HTTP layer therefore runs a
+//! request with `NameResolution::attempt`, and calls `should_retry` after an error that an old copy can
+//! cause. The *namespace epoch*, which increases with every change of a namespace, shows whether the copy
+//! has changed since the attempt.
 
 use std::pin::Pin;
 
@@ -37,12 +43,13 @@ impl<'a> NameResolution<'a> {
         output
     }
 
-    /// Returns whether old metadata can cause an error.
+    /// Returns whether outdated metadata can be the cause of this error.
     pub fn may_cause(error: &Error) -> bool {
         matches!(error.kind, ErrorKind::UnknownNamespace | ErrorKind::Forbidden)
     }
 
-    /// Returns whether to repeat the last attempt, whose error old metadata [may cause](Self::may_cause).
+    /// Returns whether to repeat the last attempt, which failed with an error that outdated metadata [may
+    /// cause](Self::may_cause). To find out, it may refresh the local copy from the meta group.
     ///
     /// # Errors
     /// If a name is unknown, and the meta group cannot confirm before the deadline that it does not exist.

@@ -65,7 +65,8 @@ impl Namespaces {
             .collect())
     }
 
-    /// Returns the local copy of the metadata, once it has every change that a read has found in a group.
+    /// Waits until the local copy of the metadata has every namespace change that a group has reported to
+    /// this node, and returns the copy.
     ///
     /// # Errors
     /// If no peer provides those changes by the deadline.
@@ -92,8 +93,8 @@ impl Namespaces {
         self.configure(name, None, change, Instant::now() + self.requests.router.request_timeout()).await
     }
 
-    /// Like [`Self::change`], but `change` may fail, and a new name is given to database `db` if there is
-    /// one.
+    /// Like [`Self::change`], but `change` may fail. If the name is new and `db` is given, the namespace
+    /// gets that database number.
     ///
     /// # Errors
     /// The error of `change`; `invalid-value` if the name, the database number or the new settings are
@@ -128,7 +129,8 @@ impl Namespaces {
     pub async fn remove(&self, name: &str, deadline: Instant) -> Result<()> {
         let before = self.metadata.read_for_update().await?;
 
-        // A deleted number is accepted, so that a client can wait for an interrupted removal.
+        // The number of a deleted namespace is accepted too, so that a client can repeat an interrupted
+        // removal and wait for it to complete.
         let deleted =
             || name.parse().ok().filter(|id| (NUMBERED_NAMESPACES..before.databases()).contains(id));
         let id = before.namespace(name).or_else(deleted).ok_or_else(unknown)?;
@@ -167,7 +169,8 @@ impl Namespaces {
     pub async fn complete_changes(&self, deadline: Instant) -> Result<()> {
         let metadata = self.metadata.refresh().await.map_err(partly_applied)?;
         let groups: Vec<GroupId> = metadata.groups.keys().copied().collect();
-        // The reply must leave before the deadline, at which the caller would replace it with a timeout.
+        // Stop waiting shortly before the deadline. At the deadline itself, the caller would replace this
+        // error with a generic timeout.
         self.requests.send_namespaces(&metadata, &groups, wait_deadline(deadline)).await.map_err(|error| {
             Error {
                 detail: format!(
@@ -179,8 +182,8 @@ impl Namespaces {
         })
     }
 
-    /// A database outlives its name and can be used again, so a remaining rule would cover the next user's
-    /// keys.
+    /// Fails if a user's rules refer to database `id`. The database outlives its name and can be used
+    /// again, so a remaining rule would grant access to the keys that are stored there next.
     async fn check_no_user_refers_to(&self, id: NamespaceId) -> Result<()> {
         let registry = self.users.list().await.map_err(nothing_written)?;
         let refers =
@@ -202,8 +205,9 @@ impl Namespaces {
         NameResolution::new(&self.metadata)
     }
 
-    /// Confirms the namespace of a key with the key's group, for a request that makes no ordinary read.
-    /// Returns a namespace epoch for [`Self::is_deleted_since`].
+    /// Confirms with a key's group that the key's namespace has not been deleted. An ordinary read does
+    /// that implicitly, so this is for requests that make none. Returns a namespace epoch for
+    /// [`Self::is_deleted_since`].
     ///
     /// # Errors
     /// As for [`Node::read`](crate::Node::read).

@@ -1,5 +1,8 @@
 //! The Lua script cache. Scripts are stored in the meta group, so every node can run them even if the node
 //! that loaded them fails.
+//!
+//! Each user may fill only a share of the cache. A user's *ledger* records its usage: a hash in the meta
+//! group with the size of each script that the user has loaded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +33,7 @@ fn key(sha: &str) -> Result<Key> {
 pub struct Scripts {
     storage: Arc<Storage>,
     metadata: Arc<MetadataStore>,
-    /// Keeps this node's changes of the ledgers from conflicting with each other.
+    /// Lets this node update one ledger at a time, so that its own updates do not conflict with each other.
     loading: tokio::sync::Mutex<()>,
 }
 
@@ -88,8 +91,8 @@ impl Scripts {
         ))
     }
 
-    /// Returns the transaction that adds a script to a user's ledger: a hash with the size of each of its
-    /// scripts, whose fields expire with them.
+    /// Returns the transaction that adds a script to a user's ledger, or fails if the user's share is full.
+    /// The ledger's field for the script expires when the script does.
     async fn charge(&self, user: &str, sha: &str, bytes: usize) -> Result<Txn> {
         let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;

@@ -1,4 +1,9 @@
-//! Reads, updates and watches the cluster metadata stored in the meta group.
+//! Reads, updates and watches the cluster metadata, which is stored in the meta group.
+//!
+//! `MetadataStore::read` and `update` go to the meta group, and are linearizable. Ordinary requests instead
+//! use this node's *local copy*, which may be old. The background task `follow` *publishes* each newer
+//! version as that copy. It gets the versions from the local replica of the meta group, or fetches them
+//! from other nodes if the copy seems to be outdated.
 
 use std::sync::Arc;
 
@@ -64,7 +69,7 @@ impl<T> MetadataChange<T> {
 pub struct MetadataStore {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
-    /// The stored form of the local copy.
+    /// The local copy as the meta group stores it: its version and its JSON.
     published: watch::Sender<StoredMetadata>,
     /// The newest version that has arrived from another node, for [`Self::follow`] to publish.
     fetched: watch::Sender<StoredMetadata>,
@@ -272,8 +277,8 @@ impl MetadataStore {
             return;
         }
         match serde_json::from_slice::<ClusterMetadata>(&stored.json) {
-            // It predates a recovery. Without metadata the node serves nothing, so no client can use a slot
-            // that still has two owners.
+            // Metadata with another cluster id predates a recovery, and is ignored. Without metadata the
+            // node serves nothing, so no client can use a slot that still has two owners.
             Ok(metadata) if self.storage.cluster_id().is_some_and(|id| id != metadata.cluster_id) => {}
             Ok(metadata) => {
                 on_metadata(&metadata);

@@ -33,8 +33,9 @@ use crate::limits::{
     META_CONFLICTS_MAX, NO_USERS_CONFIRM_INTERVAL, USERS_BYTES_MAX, USERS_CONFIRM_INTERVAL, USERS_RETRY,
 };
 
-/// An empty file in the data directory, which says that the user `default` has been changed. After a restart
-/// the local replica may show an older registry, and without this file the node would take itself for open.
+/// An empty file in the data directory, which says that the user `default` has been changed. After a
+/// restart the local replica may show an older registry. Without this file, the node would then conclude
+/// that `default` needs no password.
 const CHANGED_DEFAULT_FILE: &str = "default-user-changed";
 
 /// The properties of a token to create.
@@ -74,8 +75,8 @@ impl UserSettings {
             "users are defined both in the configuration and in an ACL file; as in Redis, use only one of them"
         );
 
-        // A new cluster has no named namespaces, but the file of an older one may mention some. They allow
-        // nothing here.
+        // A new cluster has no named namespaces, but the ACL file of an older cluster may mention some.
+        // Those names are mapped to a number that clients cannot use, so their rules allow nothing.
         let namespace = |name: &str| Some(assumed_namespace(name));
         let has_all_channels = config.acl_pubsub_default;
         let seeds = configured_users(config, RuleContext { has_all_channels, namespace: &namespace })?;
@@ -141,7 +142,8 @@ impl Users {
         &self.authenticator
     }
 
-    /// Background task that keeps the registry confirmed. No password is accepted before it runs.
+    /// Background task that reads the registry periodically, to confirm that the authenticator's copy is
+    /// current. No password is accepted before it runs.
     pub async fn confirm_users(self: Arc<Self>) {
         while let Err(error) = self.confirm().await {
             tracing::debug!(%error, "failed to read the user registry");
@@ -165,9 +167,9 @@ impl Users {
         }
     }
 
-    /// Applies the users of the configuration, and warns of those that differ in the cluster. `previous` is
-    /// what this function returned at the node's last start. Without it, the users only seed a cluster that
-    /// has none.
+    /// Applies the users of the configuration to the registry, and warns of those that differ in the
+    /// cluster. Returns a fingerprint of each configured user, which the caller passes as `previous` at the
+    /// node's next start. Without `previous`, the users are added only to a cluster that has no users.
     ///
     /// # Errors
     /// If the meta group is unavailable. The call may be repeated.
@@ -365,8 +367,8 @@ impl Users {
         write_file(file.to_owned(), acl_file::format(self.list().await?.for_file())).await
     }
 
-    /// Returns the function that looks up namespaces. Rules store numbers, so a stale name could grant access
-    /// to another one.
+    /// Returns a function that maps namespace names to numbers, from the latest metadata. Rules store the
+    /// numbers, so an outdated mapping could grant access to another namespace.
     async fn namespace_numbers(&self) -> Result<impl Fn(&str) -> Option<NamespaceId> + use<>> {
         let metadata = self.metadata.read_for_update().await?;
         Ok(move |name: &str| metadata.namespace(name))
@@ -463,7 +465,7 @@ async fn write_file(path: PathBuf, text: String) -> Result<()> {
     blocking::run(write).await.map_err(|error| Error::internal(error.to_string()))?
 }
 
-/// Makes a token that is created now expire after `lifetime`, on both clocks.
+/// Makes a token that is created now expire after `lifetime`, both by the wall clock and in cluster time.
 fn set_expiry(token: &mut User, lifetime: Duration, now: ExpiryClocks) -> Result<()> {
     let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
     let valid = 1..=quorate_primitives::limits::TTL_MS_MAX;

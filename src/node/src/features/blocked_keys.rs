@@ -1,8 +1,9 @@
-//! Blocking commands: waits at each group's leader until a key has an element to pop.
+//! The waits of blocking commands such as `BLPOP`. A client waits at the leader of each of its keys'
+//! groups, until a key has an element to pop. If the leader is another node, the wait is an RPC.
 //!
-//! The leader wakes only a few waiters at a time, so a waiter whose client has left would delay the others. A
-//! wait at another node is therefore cancelled when it is dropped, and the leader ends the waits of a node
-//! that fails.
+//! The leader wakes only a few waiters at a time, so a waiter whose client has left would delay the others.
+//! A wait at another node is therefore cancelled when it is dropped, and the leader ends the waits of a
+//! node that fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +108,8 @@ impl BlockedKeys {
         let has_ended = tokio::select! {
             biased;
             has_ended = send(&self.storage.transport, leader, &request, within) => has_ended,
-            // A paused leader cannot report the elements that are pushed at its successor.
+            // If the leader has stopped responding, it cannot report the elements that are pushed at its
+            // successor.
             () = self.requests.router.await_failure(leader) => false,
         };
         if has_ended {
@@ -155,7 +157,8 @@ impl BlockedKeys {
         if is_waiting {
             return;
         }
-        // Either the client was woken as it left, or the wait has yet to start.
+        // The wait is not running. It may have been woken just as its client left, so pass the wakeup on to
+        // the next waiter. Or it has yet to start, so remember the cancellation for a while.
         if let Some(replica) = self.storage.replicas.get(group) {
             replica.pass_on_wakeups(&keys);
         }
@@ -175,7 +178,7 @@ impl BlockedKeys {
     }
 }
 
-/// Returns whether the leader has responded.
+/// Sends a request to the leader, and returns whether the leader has responded.
 async fn send(transport: &Transport, leader: NodeId, request: &WaitRequest, timeout: Duration) -> bool {
     let body = wire::encode(|out| put_value(out, request));
     transport.call(leader, Lane::Control, rpc::BLOCKED_KEYS, body, timeout).await.is_ok()

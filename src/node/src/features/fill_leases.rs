@@ -211,8 +211,8 @@ impl FillLeases<'_> {
     ) -> Result<Option<FillToken>> {
         let lease =
             AcquireLock { key: key.fill_lease(), owner: owner.to_owned(), ttl_ms: ttl.as_millis() as u64 };
-        // All clients are the same owner, so without the second condition they would renew each other's
-        // lease.
+        // The leases of all clients have the same empty owner name. Without the second condition, clients
+        // would therefore renew each other's lease.
         let watched = vec![(key.clone(), found.unchanged()), (key.fill_lease(), Condition::Absent)];
         // If the outcome is unknown, the lease simply expires.
         match self.node.locks().write_atomically(watched, vec![Command::AcquireLock(lease)], deadline).await {

@@ -1,5 +1,8 @@
-//! Executes idempotent writes, and reports the cluster time in which their validity is stated
-//! (`docs/design/idempotency.md`).
+//! Executes idempotent writes (`docs/design/idempotency.md`).
+//!
+//! A client may send several *copies* of a request with the same idempotency key, to any nodes. The first
+//! copy that is applied stores its result in an *idempotency record*, and later copies return that result.
+//! A request may state until when it is valid, in *cluster time*, which this module also provides.
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::{IdempotencyKey, ReplyShape, Unwrapped};
@@ -60,8 +63,8 @@ impl Node {
         self.write_wrapped(key.wrap(command, fence, None)?, key, deadline).await
     }
 
-    /// Like [`Self::write_idempotent`] for each write of a batch. A write runs only once the one that it
-    /// follows has a stored result.
+    /// Like [`Self::write_idempotent`] for each write of a batch. A write is executed only if the batch's
+    /// previous write to the same key has a stored result, so that a repetition cannot reorder the two.
     pub async fn write_many_idempotent(
         &self,
         writes: Vec<BatchWrite>,
@@ -114,8 +117,8 @@ impl Node {
         replays.into_iter().map(|replay| replay.ok().flatten().ok_or_else(|| refusal.clone())).collect()
     }
 
-    /// Fills in what an idempotent request needs from its node: the budget, the group, and how long the
-    /// record is kept.
+    /// Fills in the fields of an idempotent request that the receiving node decides: the group's memory
+    /// budget for records, the group that stores the record, and the record's TTL.
     ///
     /// # Errors
     /// Those that [`Self::write_idempotent`] lists, or `not-ready` if the node has no cluster metadata yet.

@@ -26,8 +26,9 @@ use crate::routing::{moving, should_reroute};
 use crate::writes::staging::rejected;
 use crate::{Consistency, Read};
 
-/// More versions than a group uses in a millisecond. With this many, versions stay below 2^52 until the year
-/// 2112, so JavaScript can represent them.
+/// The factor that converts Unix time in ms to a version. It exceeds the number of versions that a group
+/// uses in a millisecond. Versions still stay below 2^52 until the year 2112, so JavaScript can represent
+/// them.
 const VERSIONS_PER_MS: u64 = 1000;
 
 /// The result of an import. Entries that had already expired are not counted.
@@ -82,9 +83,10 @@ impl Requests {
         Ok(counts)
     }
 
-    /// Raises every group's version to one that is derived from the time. A backup's own versions would not
-    /// do, because its cluster has written more since. An import raises the version of its group even if the
-    /// entry has expired, so each group gets one such entry.
+    /// Raises every group's version above any that an earlier cluster can have used, by deriving it from
+    /// the current time. The versions in a backup are not enough, because its cluster has written more
+    /// since. An import raises the version of its group even if the entry has expired, so each group gets
+    /// one expired entry.
     pub(crate) async fn raise_versions(&self, namespace: NamespaceId, deadline: Instant) -> Result<()> {
         let entry = Entry {
             value: Bytes::new(),

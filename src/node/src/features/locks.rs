@@ -172,7 +172,8 @@ impl Locks<'_> {
     /// As for [`Self::get`], with the outcome "not applied". `deadline` limits the reads, but not the wait.
     pub async fn await_release(&self, waiter: &mut LockWaiter, deadline: Instant) -> Result<()> {
         loop {
-            // The lock may be released before the watch begins, so a read follows its beginning too.
+            // The lock may be released before the watch begins, so it is also read once the watch has
+            // begun.
             if waiter.is_watching {
                 let _ = timeout_at(waiter.next_read, waiter.watcher.next()).await;
             } else {
@@ -230,9 +231,9 @@ impl Locks<'_> {
 
     /// Executes an if-then-else transaction if the fencing token is still current.
     ///
-    /// The fence cannot be one more comparison, because a stale token must prevent both branches. The branch
-    /// is therefore chosen here, and commits in a transaction that watches the lock and the reason for the
-    /// choice.
+    /// The fencing token cannot be just another comparison, because a stale token must prevent both
+    /// branches. This node therefore evaluates the comparisons and chooses the branch. The branch commits
+    /// on the condition that the lock is unchanged, and that the comparisons still have the same result.
     ///
     /// # Errors
     /// `stale-fence` if the token is stale, and the errors of any write.
@@ -277,7 +278,8 @@ impl Locks<'_> {
             let stays_false = match (*condition, version) {
                 (Condition::Present, Some(_)) | (Condition::Absent, None) => continue,
                 (Condition::Version(expected), Some(version)) if version == expected => continue,
-                // Versions only grow, so this needs no watch, which a busy key would fail on every attempt.
+                // Versions only grow, so this comparison stays false and needs no condition. A condition
+                // would fail on every attempt if the key is written often.
                 (Condition::Version(expected), Some(version)) if version > expected => return Ok(false),
                 (Condition::Version(_), Some(version)) => Condition::Version(version),
                 (Condition::Version(_) | Condition::Present, None) => Condition::Absent,

@@ -1,8 +1,13 @@
 //! Conflict resolution for `quorate mirror`, which copies the state of keys between two clusters.
 //!
 //! The last write wins, whichever cluster it was made in. Every state of a key has a [`StateRank`], and a
-//! cluster accepts a state only if it outranks the local one. States may therefore arrive late, twice or out
-//! of order, and two clusters that mirror each other converge.
+//! cluster accepts a state only if it outranks the local one. States may therefore arrive late, twice or
+//! out of order, and two clusters that mirror each other converge. The mirror reads the states with
+//! `Mirror::states` in the source cluster, and passes them to `Mirror::merge` in the destination.
+//!
+//! When a cluster accepts a state, it stores the state's rank in a *stamp*. The stamp is written atomically
+//! with the entry, under the same key in a separate namespace, so both are in the same group. The two
+//! determine the state of the key:
 //!
 //! ```text
 //! entry   stamp                    state of the key
@@ -12,9 +17,6 @@
 //! no      of an entry              mirrored, and removed since
 //! no      none                     unknown
 //! ```
-//!
-//! A stamp is written atomically with its entry, under the same key in a separate namespace, so both are in
-//! the same group.
 
 pub(crate) mod transfer;
 
@@ -150,7 +152,8 @@ impl EntryAndStamp<'_> {
         let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
         let gone = match &self.entry.entry {
             Some(_) => deleted.map_or(0, |deleted| deleted.version),
-            // The read has waited for any write intent, so the key's next version is higher.
+            // The read has waited for any prepared transaction on the key, so the key's next version will
+            // be higher than this revision.
             None => self.entry.revision.0,
         };
         match (&self.entry.entry, here.max(deletion.clone())) {
@@ -443,7 +446,7 @@ fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, cluster: &Bytes, fro
     let is_here = found.entry.entry.is_some();
     let deletion = if is_here { StampedChange::Deleted } else { StampedChange::Recorded };
 
-    // If the local entry came from the source and is now gone there, the deletion is newer.
+    // If the local entry came from the source cluster and is now gone there, its deletion must outrank it.
     let after = |gone: u64| {
         let here = here.clone().filter(|here| is_here && here.cluster == *from && here.version <= gone)?;
         Some(StateRank { version: here.version + 1, ..here })

@@ -1,4 +1,5 @@
-//! The features that are built on the request path, which knows none of them. Each owns its state.
+//! The features that are built on top of reads and writes, such as locks, watches and read-through. The
+//! code for reads and writes depends on none of them, and each feature owns its state.
 
 pub(crate) mod blocked_keys;
 pub(crate) mod fill_leases;

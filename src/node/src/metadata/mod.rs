@@ -111,11 +111,12 @@ pub struct ClusterMetadata {
     /// number.
     #[serde(default)]
     pub adds_groups: bool,
-    /// The largest number of nodes for which the number of groups has been chosen, or 0 if it must be chosen
-    /// anew. Only a cluster with more nodes has grown.
+    /// The largest number of nodes for which the number of groups has been chosen, or 0 if it must be
+    /// chosen anew. The cluster counts as having grown only once it has more nodes than this.
     #[serde(default)]
     pub sized_for_nodes: usize,
-    /// The number of groups that was chosen then. The rebalancer adds groups while there are fewer.
+    /// The number of groups that was chosen for `sized_for_nodes` nodes. The rebalancer adds groups while
+    /// there are fewer.
     #[serde(default)]
     pub groups_wanted: usize,
     /// The number of voters that each data group should have.
@@ -131,7 +132,8 @@ pub struct ClusterMetadata {
     pub slot_migration_paused: bool,
     /// The slot table, sorted by slot.
     pub slots: Vec<SlotRange>,
-    /// Each group's slot epoch when its slots were last recorded here. New groups have no entry.
+    /// Each group's *slot epoch*, the version of its set of slots, when its slots were last recorded here.
+    /// New groups have no entry.
     pub slot_epochs: BTreeMap<GroupId, u64>,
     /// The ids of removed groups, which are never reused.
     pub removed_groups: BTreeSet<GroupId>,
@@ -144,7 +146,8 @@ pub struct ClusterMetadata {
     pub settings: BTreeMap<NamespaceId, NamespaceSettings>,
     /// How many database numbers from [`NUMBERED_NAMESPACES`] up have been assigned. They are never reused.
     pub namespaces_created: u16,
-    /// When each namespace has changed.
+    /// For each namespace, the *namespace epochs* of its last change and its last deletion. The epoch is a
+    /// counter that increases with every change of any namespace.
     pub namespace_epochs: NamespaceEpochs,
     /// The backup schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -315,7 +318,8 @@ impl ClusterMetadata {
         Ok(())
     }
 
-    /// Begins an epoch for each namespace that has a name or settings that it did not have `before`.
+    /// Advances the namespace epoch for each namespace whose name or settings differ from those in
+    /// `before`.
     pub(crate) fn record_namespace_changes(&mut self, before: &NamespaceCatalog) {
         for (name, id) in &self.namespaces {
             if before.names.get(name) != Some(id) {
@@ -412,8 +416,8 @@ impl ClusterMetadata {
         self.admits(spec.id, store.as_deref())?;
         let known = self.nodes.get(&spec.id).and_then(|record| record.store.clone());
         let old = self.nodes.insert(spec.id, NodeRecord::new(spec.clone(), store.or(known)));
-        // The node has its data and has only moved: another node took its address before it reported the new
-        // one.
+        // A node that was marked as replaced has returned with its data, so it has only moved. Another node
+        // took its old address before it could report the new one.
         if old.is_some_and(|old| old.peer != spec.peer) && self.replaced.remove(&spec.id) {
             self.drained.remove(&spec.id);
         }
@@ -462,7 +466,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// Judges a group by its leader's view.
+    /// Returns the health of a group, given its leader's view of it.
     pub fn health_of(&self, view: &GroupView) -> GroupHealth {
         let zone_of = |node| self.nodes.get(&node).map_or("", |record| record.zone.as_str());
         GroupHealth::of(view, self.voters_required(view.summary.id), zone_of)
@@ -506,8 +510,8 @@ impl ClusterMetadata {
         self.running().any(|operation| operation.node == Some(node) && kinds.contains(&operation.kind))
     }
 
-    /// Returns whether a replica is being added to a group. A new leader would send its snapshot from the
-    /// start.
+    /// Returns whether a replica is being added to a group. If the leader changed meanwhile, the new leader
+    /// would have to send the replica its snapshot from the start.
     pub fn is_adding_replica(&self, group: GroupId) -> bool {
         self.running().any(|operation| {
             operation.group == Some(group) && REPLICA_ADDITION_KINDS.contains(&operation.kind)
@@ -529,7 +533,8 @@ impl ClusterMetadata {
         self.table().balanced_among(&self.groups_with_slots())
     }
 
-    /// Returns the target of a migration that the rebalancer started. Pausing the rebalancer stops it.
+    /// Returns the slot table at which a migration of the rebalancer aims. While the rebalancer is paused,
+    /// that is the current table, so the migration stops.
     pub fn rebalancing_target(&self) -> SlotTable {
         if self.rebalances { self.balanced_table() } else { self.table() }
     }
@@ -636,7 +641,8 @@ impl ClusterMetadata {
                 self.adds_groups &= operation.reason.is_some();
             }
             if operation.kind == OperationKind::MergeGroups {
-                // Otherwise the groups would be added again at once, and none when the cluster grows back.
+                // The number of groups must be chosen anew. Otherwise the merged groups would be added
+                // again at once, and no groups would be added when the cluster grows back.
                 self.forget_size();
             }
             self.record(operation.clone());

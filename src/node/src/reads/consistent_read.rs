@@ -1,9 +1,11 @@
-//! Consistent multi-key reads across groups.
+//! The checks with which a read of keys in several groups proves that its results form a *snapshot*: that
+//! all the values existed at one moment. `requests/consistent_read.rs` and `read_pipeline.rs` use them.
 //!
 //! The groups are read at slightly different times, even if all their replicas are on this node. If no key
-//! has changed since the read began, the results are a snapshot as of that start. A local replica shows this
-//! without a message. Otherwise the groups are queried again. If no key has changed, the results are a
-//! snapshot as of a time between the two passes. Keys that keep changing are read in a transaction.
+//! has changed since the read began, the results are a snapshot as of that start. `Reader::is_snapshot` can
+//! often show this without a message, from what `starts_of` has recorded before the read. Otherwise
+//! `are_unchanged` queries the groups again. If no key has changed, the results are a snapshot as of a time
+//! between the two passes. If the keys keep changing, the caller reads them in a transaction.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +26,8 @@ use crate::reads::Reader;
 use crate::rpc::GroupRead;
 use crate::{Read, ReadOk};
 
-/// The highest revision seen in a response, indexed by group.
+/// For each group, the highest revision (the value of the group's change counter) that this node has seen
+/// in a response.
 #[derive(Debug)]
 pub(crate) struct KnownRevisions(Box<[AtomicU64]>);
 
@@ -50,7 +53,7 @@ impl KnownRevisions {
     }
 }
 
-/// The knowledge about a key before a read of it begins.
+/// What this node knows about a key before a read of it begins.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyStart {
     group: GroupId,
@@ -64,7 +67,8 @@ impl KeyStart {
     /// Returns whether a read found an entry that existed before the read began.
     fn has_entry_of(&self, found: &ReadOk) -> bool {
         let Some(entry) = &found.entry else { return false };
-        // A cross-group transaction writes entries whose versions predate its commit.
+        // A cross-group transaction reserves its versions before it commits. An old version therefore
+        // proves an old entry only if no such transaction has committed since the known revision.
         let is_old =
             Revision::earliest_with(entry.version).max(found.last_cross_group_commit) <= self.known_revision;
         found.group == self.group && (is_old || self.condition == Some(Condition::Version(entry.version)))
@@ -84,7 +88,8 @@ impl Reader {
             KeyStart { group, known_revision: self.revisions.get(group), condition: None }
         };
         let mut starts: Vec<KeyStart> = reads.iter().map(start).collect();
-        // One group needs no conditions, because its keys are read from one state.
+        // If all keys are in one group, their local states need not be recorded, because the keys are read
+        // from one state of that group.
         if starts.iter().any(|start| start.group != starts[0].group) {
             for (start, read) in starts.iter_mut().zip(reads) {
                 let replica = self.router.storage.replicas.get(start.group);

@@ -1,7 +1,8 @@
-//! Gives a request all elements of a large collection: a copy-on-write clone from this node's replica, or
-//! else a copy that is fetched from the leader in chunks.
+//! Gets all elements of a large collection for a request: as a copy-on-write clone from this node's
+//! replica, or else as a copy that is fetched from the leader in chunks.
 //!
-//! The leader keeps its clone until the fetch is released, so that a later fetch needs only the changes.
+//! For a fetch, the leader takes its own clone, a *view*, and keeps it until the fetch is released. A later
+//! fetch of the same key names that view as its *base*, and transfers only the changes.
 
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -34,8 +35,8 @@ pub(crate) struct FetchStart {
     base: Option<u64>,
 }
 
-/// An entry without its value, and whether the chunks carry only changes. `None` if the key has no
-/// collection.
+/// The leader's response to the start of a fetch: the entry without its value, and whether the chunks carry
+/// only the changes since the base. `None` if the key has no collection.
 type Opened = Option<(Entry, bool)>;
 
 /// A collection that was fetched from another node, which keeps its clone until this is dropped.
@@ -127,7 +128,8 @@ impl Views {
         start: FetchStart,
         deadline: Instant,
     ) -> Attempt<(Fetched, Opened)> {
-        // Created before the call, so that a cancelled request is released too.
+        // The reader is created before the call, so that dropping it releases the view even if the call is
+        // cancelled.
         let view = self.view_reader(node, FrozenViews::new_id());
         let Ok(attempt) = timeout_at(deadline, self.call_view(&view, ViewRequest::Fetch(start))).await else {
             return Attempt::Unavailable("the fetch timed out".to_owned());
@@ -140,7 +142,8 @@ impl Views {
         })
     }
 
-    /// Takes the view of a fetch, which replaces that of its base. Returns the encoded [`Opened`].
+    /// Creates the view for a fetch at the leader, and removes the view of its base. Returns the encoded
+    /// [`Opened`].
     pub(super) async fn start_fetch(
         &self,
         id: u64,

@@ -1,4 +1,10 @@
 //! Reads in one group, from the local replica if it can serve them, and otherwise at another node.
+//!
+//! A leader confirms its leadership and reads its own replica. A follower gets a read index from the
+//! leader, and a node without a replica sends its query there (both in `shared_reads.rs`). A `local` read
+//! takes any replica as it is. If this first choice fails, the router tries the group's replicas until the
+//! deadline. A result counts only if the group and this node agree on the *epoch* of the namespace's last
+//! deletion, so that no read returns the data of a deleted namespace.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -77,7 +83,8 @@ impl Reader {
         }
     }
 
-    /// Returns the epochs that a group reports for a query if it has this node's namespaces.
+    /// Returns the namespace epochs that a group reports for this query if it agrees with this node's
+    /// metadata.
     fn own_epochs(&self, query: &GroupQuery<impl ToRead>) -> Result<ReadEpochs> {
         let epochs_in = |metadata: &ClusterMetadata| {
             let mut epochs = ReadEpochs { latest: metadata.namespace_epochs.latest(), deleted_at: 0 };
@@ -171,8 +178,9 @@ impl Reader {
             return None;
         }
 
-        // The replica has yet to apply a prepare of this node. A script that read it would conflict with the
-        // previous script on the same keys, so it reads at the leader.
+        // A speculative read is a script's read, which its commit validates. If the replica has yet to
+        // apply a transaction that this node has prepared, the script would conflict with the previous
+        // script on the same keys. It therefore reads at the leader instead.
         if matches!(&read.query, GroupQuery::Keys(keys) if matches!(keys.first(), Some((_, ValuePart::Speculative))))
             && self.group_times.is_ahead_of(replica)
         {

@@ -1,4 +1,6 @@
-//! The latest time of each group that this node's transactions have seen.
+//! The latest *group time* (a group's replicated clock) that this node's transactions have seen in each
+//! group. A transaction needs a recent time of each participant before it prepares, and this cache saves a
+//! read. The times also show whether a local follower lags behind this node's transactions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +27,8 @@ impl GroupTimes {
         (learned_at.elapsed() < age_max).then_some(time_ms)
     }
 
-    /// Returns whether a replica has yet to apply a prepare of this node.
+    /// Returns whether the local replica is a follower whose time is behind the recorded one. It may then
+    /// not have applied a transaction that this node has prepared.
     pub(super) fn is_ahead_of(&self, replica: &Group) -> bool {
         let known = self.0.lock().get(&replica.id()).copied();
         known.is_some_and(|(time_ms, _)| !replica.leads() && replica.map().read().time_ms() < time_ms)

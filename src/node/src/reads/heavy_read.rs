@@ -1,8 +1,10 @@
-//! Completes heavy reads off the event loop (`docs/design/large-values.md`).
+//! Completes *heavy reads*, the reads of collections whose replies take too much work to build under the
+//! lock of a group's map (`docs/design/large-values.md`).
 //!
-//! A replica returns a frozen clone for a heavy read. The reader on the same node works on that clone. For a
-//! peer, the replica's node executes the command, or keeps the clone of a range read and serves it piece by
-//! piece.
+//! For a heavy read, a replica returns a copy-on-write clone of the collection, and *defers* the command. A
+//! reader on the same node works on that clone, off the event loop. If the read came from a peer, the
+//! replica's node executes the command. For a range read such as `HGETALL`, it instead keeps the clone as a
+//! *frozen view*, from which a `RangeReader` gets the reply piece by piece.
 
 use std::sync::Arc;
 

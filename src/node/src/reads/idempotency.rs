@@ -1,5 +1,5 @@
-//! Reads idempotency records. A read needs no memory or disk space, so it replays a record even if a write
-//! would be refused.
+//! Reads idempotency records, which store the results of writes with an idempotency key. A read needs no
+//! memory or disk space, so a repeated request can get its stored result even if a write would be refused.
 
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;

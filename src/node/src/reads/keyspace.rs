@@ -274,8 +274,8 @@ impl Reader {
 pub(crate) struct QueryRange {
     pub(crate) scope: Scope,
     pub(crate) from: Slot,
-    /// The minimum number of slots to cover from `from`. The last slot range is covered to its end, because
-    /// continuing within a group is cheaper than querying another.
+    /// The minimum number of slots to cover, starting at `from`. The last slot range is covered to its end,
+    /// because continuing within a group is cheaper than querying another.
     pub(crate) slots: usize,
     pub(crate) groups_max: usize,
 }

@@ -40,9 +40,9 @@ impl Reader {
         self.read_at_least(reads, reads.len(), deadline).await
     }
 
-    /// Like [`Self::read_many`] for the first `required` reads. The other reads are optional: once the
-    /// results are as large as one response of a group, they end before the first optional read that is not
-    /// done.
+    /// Like [`Self::read_many`] for the first `required` reads. The other reads are optional. Once the
+    /// results have the size of one group's largest response, no more reads are sent, and the returned list
+    /// ends before the first optional read without a result.
     pub(crate) async fn read_at_least(
         &self,
         reads: &[Read],
@@ -68,8 +68,8 @@ impl Reader {
         Box::pin(self.read_remaining(reads, found, required, deadline)).await
     }
 
-    /// Returns the group of the reads if they can be one request, and an epoch in which their namespaces are
-    /// valid.
+    /// If the reads have one group and one consistency level, and so can be one request, returns that group
+    /// and a namespace epoch in which their namespaces are valid.
     fn only_group(&self, reads: &[Read]) -> Option<(GroupId, u64)> {
         let (first, others) = reads.split_first()?;
         self.router.metadata.with(|metadata| {
@@ -133,7 +133,8 @@ impl Reader {
 
     pub(super) fn result_bytes(&self, found: &ReadOk) -> usize {
         let Some(entry) = &found.entry else { return 0 };
-        // Counts a view handle like a full response, because the reads after it are repeated anyway.
+        // A large range that is streamed from another node counts as a full response, because the reads
+        // after it are repeated anyway.
         if matches!(entry.deferred(), Some(DeferredRead::Remote(_))) {
             READ_RESPONSE_BYTES_MAX
         } else if self.router.storage.replicas.get(found.group).is_some() {
@@ -229,8 +230,9 @@ impl Reader {
         )
     }
 
-    /// Executes reads against this node's replicas, however stale. Returns `None` unless these have all the
-    /// keys and this node's prepares, and the values are small.
+    /// Executes reads against this node's replicas, however stale. Returns `None` unless those replicas
+    /// have all the keys and have applied the transactions that this node has prepared, and the values are
+    /// small.
     pub(crate) async fn read_own_replicas(&self, reads: &[Read]) -> Option<Vec<Result<ReadOk>>> {
         let mut found = Vec::with_capacity(reads.len());
         let mut bytes = 0;
@@ -261,7 +263,7 @@ async fn decompress(results: &mut [Result<ReadOk>], reads: &[Read]) {
         let part = read.part.clone();
         let plain = blocking::compute_if(entry.is_slow_to_decompress(), move || {
             entry.decompress_part(&part);
-            // This reports a corrupt value, which has stayed compressed.
+            // A corrupt value has stayed compressed, and this call returns the error for it.
             entry.decompressed()
         });
         match plain.await {

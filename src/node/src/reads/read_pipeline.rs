@@ -1,9 +1,14 @@
 //! Pipelined reads, which appear to execute in order although their groups are read concurrently.
 //!
-//! A key that has not changed since the reads began is as good as read at that moment. The first key that has
-//! changed was read at some later time, and so were the keys of the same group that directly follow it. The
-//! remaining reads may have happened earlier, so they are repeated. Each pass therefore completes at least
-//! one read, regardless of concurrent writes.
+//! Each *pass* reads the remaining keys concurrently, and keeps the longest prefix of the results that is
+//! consistent with their order:
+//!
+//! - A key that has not changed since the pass began counts as read at that moment.
+//! - The first key that has changed was read at some later time, and so were the keys of the same group
+//!   that directly follow it.
+//! - The reads after those may have happened earlier, so the next pass repeats them.
+//!
+//! Each pass therefore completes at least one read, regardless of concurrent writes.
 
 use std::iter::repeat_with;
 
@@ -78,8 +83,8 @@ impl Reader {
     }
 }
 
-/// Returns the number of leading results that appear to have been read in order. A failed read observes
-/// nothing.
+/// Returns the number of leading results that appear to have been read in order. A failed read has observed
+/// nothing, so it cannot violate the order.
 fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &ReadOk) -> bool) -> usize {
     let mut latest: Option<&ReadOk> = None;
     for (at, found) in results.iter().enumerate() {

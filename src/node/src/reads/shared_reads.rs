@@ -1,12 +1,13 @@
 //! Linearizable and lease reads in groups that another node leads. The reads that wait for one peer form a
 //! [batch](quorate_runtime::batching), and share one request for all their groups.
 //!
-//! The leader confirms each group once, and returns its read index. A follower applies that and reads its own
-//! replica. A node without a replica attaches its queries, which the leader executes at that index. A read
-//! never joins a request in flight, because a write that precedes the read may be newer than its read index.
+//! The leader confirms its leadership once for each group, and returns the group's read index. A follower
+//! applies the log up to that index, and reads its own replica. A node without a replica attaches its
+//! queries, which the leader executes at that index. A read never joins a request that is already in
+//! flight, because that request's read index may miss a write that was acknowledged before the read began.
 //!
-//! Nothing here fails a read, and no query may delay the others. A read without a usable result, for example
-//! because its key is locked or its value is large, is forwarded alone.
+//! This module never fails a read, and no query may delay the others. If a read gets no usable result, for
+//! example because its key is locked or its value is large, the caller forwards it in a request of its own.
 
 use std::sync::Arc;
 
@@ -181,7 +182,8 @@ fn confirmed(input: &mut Decoder, query_count: usize) -> Result<Option<Confirmed
     Ok(Some(Confirmed { read_index, results }))
 }
 
-/// Executes a query, if it and those before it are light enough to be encoded on the event loop.
+/// Executes a query at the leader. Returns `None` if its result and the earlier ones, whose work is summed
+/// in `work_bytes`, are too large to be encoded on the event loop.
 fn read_if_light(
     replica: &Group,
     query: &GroupQuery,
@@ -236,7 +238,8 @@ impl Reader {
         read: &GroupRead<impl ToRead>,
         deadline: Instant,
     ) -> Option<GroupResponse> {
-        // A scan or a page of changes takes long, and a trace needs a request of its own.
+        // These reads are not shared: a scan or a page of changes takes long, and a traced read needs a
+        // request of its own.
         if !matches!(read.query, GroupQuery::Keys(_) | GroupQuery::Compare(_))
             || trace::current_trace().is_some()
         {
@@ -272,7 +275,8 @@ impl Reader {
         }
         trace::record(|stats| stats.timings.read_index = stats.timings.read_index.max(started.elapsed()));
         tracing::debug!(target: TARGET, index = read_index.index, lease = is_lease, "round");
-        // All reads that share a read index resume here at the same time.
+        // All reads that share a read index resume here at the same time. If clients are being disconnected
+        // for using too much memory, wait until that memory is free before building more replies.
         wait_for_evictions().await;
         Some(GroupResponse {
             reading: reads.read_confirmed(&read.query, read_index.time_ms)?,

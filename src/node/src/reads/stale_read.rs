@@ -52,7 +52,7 @@ impl MonotonicReads {
         }
     }
 
-    /// Returns whether a reading is at least as new as `before`, the result of [`Self::reached`] before the
+    /// Returns whether a result is at least as new as `before`, which [`Self::reached`] returned before the
     /// read. If so, records it as returned.
     pub(super) fn admit(&self, group: GroupId, before: Reached, reading: &QueryResult) -> bool {
         if reading.time_ms < before.time_ms || reading.revision < before.revision {
@@ -67,8 +67,9 @@ impl MonotonicReads {
 }
 
 impl Reader {
-    /// Returns whether a replica has caught up with the slot epoch in the metadata. If a slot migrated away
-    /// and back, an older replica would return its outdated contents.
+    /// Returns whether a replica has applied the last change of its group's slots that the metadata
+    /// records. If a slot has migrated away and back, an older replica would return the slot's outdated
+    /// contents.
     pub(super) fn knows_its_slots(&self, replica: &Group) -> bool {
         let known =
             self.router.metadata().and_then(|metadata| metadata.slot_epochs.get(&replica.id()).copied());
@@ -99,7 +100,8 @@ impl Reader {
                 replica.reads().end_refresh();
             });
         }
-        // A key with a write intent counts as stale from the time the transaction was prepared.
+        // A key that a prepared transaction will write counts as stale from the time of the prepare,
+        // because the transaction may have committed since.
         let age_ms = |staleness: Duration| (staleness.as_millis() as u64).max(undecided_ms);
         GroupResponse { reading, staleness_ms: staleness.map(age_ms) }
     }

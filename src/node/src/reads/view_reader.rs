@@ -1,4 +1,6 @@
-//! Reads a [frozen view](crate::storage::FrozenViews) on this node or another, through the `FROZEN_VIEW` RPC.
+//! Reads a [frozen view](crate::storage::FrozenViews) on this node or another, through the `FROZEN_VIEW`
+//! RPC. A frozen view is a copy-on-write clone of a large value or a whole group, which is read piece by
+//! piece. This file has both the sending and the serving side of the RPC.
 
 use std::sync::Arc;
 
@@ -19,7 +21,7 @@ use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 use crate::storage::Storage;
 
-/// What to do with a view. The request has the view's ID before this.
+/// What to do with a view. In a request, the id of the view precedes this.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ViewRequest {
     /// Takes a view of a collection at the leader of its group.
@@ -34,7 +36,8 @@ pub struct ViewReader {
     storage: Arc<Storage>,
     pub(crate) node: NodeId,
     pub(crate) id: u64,
-    /// Whether the pieces travel on the bulk lane, where they delay no other request.
+    /// Whether the pieces travel on the bulk lane, a separate connection for large transfers, where they
+    /// delay no ordinary request.
     pub is_bulk: bool,
 }
 
@@ -92,7 +95,7 @@ impl Views {
         self.call_remote_view(reader, rpc::FROZEN_VIEW, body).await
     }
 
-    /// Sends an encoded request to the node of a view, which is another one.
+    /// Sends an encoded request to the node of a view, which must not be this node.
     pub(crate) async fn call_remote_view(
         &self,
         reader: &ViewReader,

@@ -1,4 +1,6 @@
-//! Reads keys of several groups as of one time: by validating the reads, or else in a transaction.
+//! Reads keys of several groups as of one point in time, as `MGET` requires. It first reads them without
+//! locks, and checks that they have not changed meanwhile. If they keep changing, it reads them in a
+//! transaction.
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_config::read_consistency::Consistency;
@@ -62,7 +64,8 @@ impl Requests {
     }
 }
 
-/// Fails reads that do not fit into a transaction. Separate reads could return a part of another transaction.
+/// Returns the errors for reads that do not fit into a transaction. They cannot fall back to separate
+/// reads, which could see only some of the writes of another transaction.
 fn too_large(reads: &[Read]) -> Vec<Result<ReadOk>> {
     let detail = format!(
         "the {} keys kept changing, and are too large to read in one transaction (at most \

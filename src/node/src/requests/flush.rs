@@ -1,6 +1,8 @@
-//! Bulk removal: a flush deletes a namespace's keys, and an invalidation hides the keys with a prefix or tag.
+//! Bulk removal: a flush deletes a namespace's keys, and an invalidation hides the keys with a prefix or
+//! tag.
 //!
-//! Both are atomic and linearizable within a group, but each group applies its share independently.
+//! Both are atomic and linearizable within a group, but each group clears its own slots independently of
+//! the others.
 
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};
@@ -95,8 +97,8 @@ impl Requests {
             };
             let kind = match written.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
-                // A prepare was ahead in the log. The leader now knows its locks, and queues the next
-                // attempt.
+                // A transaction's prepare was ahead of this command in the log. The leader now knows its
+                // locks, so the next attempt waits there until they are released.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => continue,
                 Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,

@@ -21,14 +21,14 @@ use crate::txn::Coordinator;
 use crate::txn::resolver::Resolver;
 use crate::writes::Writer;
 
-/// Executes requests for keys in any groups. Each of its parts owns its state, and uses only the parts before
-/// it.
+/// Executes requests for keys in any groups. Each field is a component that owns its state, and depends
+/// only on components that are listed before it.
 pub struct Requests {
     /// The slot table and the leaders.
     pub router: Arc<Router>,
     /// Reads.
     pub reader: Arc<Reader>,
-    /// Frozen views.
+    /// The reading of large values from frozen views (copy-on-write clones), at this node or another.
     pub views: Arc<Views>,
     /// Writes within one group.
     pub writer: Arc<Writer>,

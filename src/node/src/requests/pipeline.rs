@@ -1,8 +1,12 @@
 //! Executes the commands of a pipeline in program order (`docs/design/pipelines.md`).
 //!
-//! The pipeline is divided into segments, and each begins after the previous one has taken effect. A segment
-//! is one proposal if its keys are in one group, and otherwise one cross-group transaction. If the commands
-//! need no order across groups, those of each group form a separate pipeline, and these run concurrently.
+//! The pipeline is divided into *segments* of consecutive commands, and each segment begins after the
+//! previous one has taken effect. If a segment's keys are in one group, it is one *proposal*, a batch for
+//! that group's log. Otherwise it is one cross-group transaction, which usually joins a *commit round*, a
+//! transaction that is shared with the writes of other clients.
+//!
+//! If the commands need no order across groups, those of each group form a separate pipeline, and these
+//! pipelines run concurrently.
 
 use std::collections::BTreeMap;
 use std::convert::identity;
@@ -82,9 +86,10 @@ impl Requests {
             (false, None) => ReplyLimit::Stop,
         };
 
-        // If a command must be retried, its group also rejects the later commands of the same request, which
-        // keeps their order. Writes with asynchronous acknowledgement have no proposal id, so they could
-        // overtake the retried command. An ordered pipeline therefore always waits for the commit.
+        // If a command must be retried, its group also rejects the later commands of the same request,
+        // which keeps their order. That does not work for writes with asynchronous acknowledgement, which
+        // have no proposal id, and so could overtake the retried command. An ordered pipeline therefore
+        // always waits for the commit.
         let acknowledge = if is_unordered { acknowledge } else { Acknowledge::AfterCommit };
 
         let mut results = if let Some(by_group) = by_group {
@@ -228,8 +233,8 @@ impl Requests {
     }
 
     /// Returns whether the settings allow these writes to take effect in any order across groups. That is
-    /// never so if one returns stored data, because the limit on the size of replies would then stop each
-    /// group at a different command.
+    /// never the case if a write returns stored data, because the limit on the size of replies would then
+    /// stop each group at a different command.
     fn may_reorder(&self, writes: &[Command]) -> bool {
         mutant!(ReorderPipeline => return true);
         let is_exempt = |metadata: &ClusterMetadata| {
@@ -337,9 +342,9 @@ impl Requests {
                 // a transaction that waits for the group. Halving the segment isolates that command.
                 return (resent > 0).then(|| usize::div_ceil(resent, 2));
             }
-            // All remaining commands fail. After the first three errors the deadline is near, so they would
-            // only get an unknown outcome. After `DiskFull`, the caller may repeat the refused reads, which
-            // would be wrong if later writes had taken effect.
+            // All remaining commands fail. After `NoLeader`, `Timeout` or `Moving` the deadline is near, so
+            // they would only get an unknown outcome. After `DiskFull`, the caller may repeat the refused
+            // reads, which would be wrong if later writes had taken effect.
             ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving | ErrorKind::DiskFull => {
                 fail_pending(results, &error);
             }
@@ -455,8 +460,8 @@ fn next_segment(
     Ok(segment)
 }
 
-/// Returns the groups of a transaction's commands, or `None` if one of them spans groups or this is another
-/// command.
+/// Returns the groups of a transaction's commands. Returns `None` if one of them spans groups, or if
+/// `command` is not a transaction.
 fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few<GroupId>> {
     let Command::Txn(txn) = command else { return None };
     let group_of = |nested: &Command| group_of_command(metadata, nested).ok().flatten();

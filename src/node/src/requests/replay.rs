@@ -1,6 +1,8 @@
-//! Replays the stored results of idempotent writes that a limit has kept out of the log.
+//! Returns the stored result of an idempotent write that a limit, such as a rate limit or a quota, has
+//! refused before it reached the log.
 //!
-//! An earlier copy of such a write may have been applied, so the refusal alone would mislead its client.
+//! The state machine would have found the write's idempotency record. An earlier request with the same
+//! idempotency key may have been applied, so the refusal alone would mislead the client.
 
 use quorate_api::error::{Error, ErrorKind, Outcome, Result};
 use quorate_state::command::Command;

@@ -94,8 +94,9 @@ impl Requests {
             && results[first].is_some()
             && results[last].is_none()
         {
-            // Only the first writes completed. Yield before sending the rest, so that other requests, which
-            // got none of this log entry's budget, come first in the next entry.
+            // Only the first writes completed, because they used up the log entry's budget for replies and
+            // work. Yield before sending the rest, so that the other requests, which got none of that
+            // budget, come first in the next entry.
             yield_now().await;
         }
     }

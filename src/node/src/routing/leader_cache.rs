@@ -105,7 +105,8 @@ impl Router {
     ) -> Result<Bytes, CallError> {
         let transport = &self.storage.transport;
         let call = async {
-            // The release of a latch must not overtake its request.
+            // A request to latch keys (to make other writes to them wait) uses an ordered connection, so
+            // that the release of the latch cannot overtake it.
             if service == crate::rpc::LATCH {
                 transport.call(node, Lane::Control, service, body, timeout).await
             } else {

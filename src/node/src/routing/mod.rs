@@ -87,8 +87,8 @@ impl Router {
         self.metadata.with(|metadata| metadata.removed_groups.contains(&group)) == Some(true)
     }
 
-    /// Retries at the probable leader until an attempt finishes or the deadline passes. It does not wait for
-    /// a group that [is down](Self::is_down).
+    /// Calls `attempt` with the probable leader of a group, again and again, until an attempt finishes or
+    /// the deadline passes. It does not wait for a group that [is down](Self::is_down).
     ///
     /// # Errors
     /// Those of an attempt. Otherwise `no-leader`, `moving` if the group was removed, or `not-ready` if the
@@ -165,10 +165,12 @@ impl Router {
         }
     }
 
-    /// Returns the node to try: the probable leader, or else the replicas in rotation. Returns `None` if the
-    /// local replica still follows an unresponsive leader, because it will be the first to learn of the next
-    /// one. For a group that is down, only nodes that are known to be alive are tried, since the others could
-    /// take the whole timeout. That excludes a cached leader that joined without this node's knowledge.
+    /// Returns the node to try: the probable leader, or else the replicas in rotation.
+    ///
+    /// Returns `None` if the local replica still follows an unresponsive leader, because that replica will
+    /// be the first to learn of the next leader. For a group that is down, only nodes that are known to be
+    /// alive are tried, since the others could take the whole timeout. That also excludes a cached leader
+    /// that has joined the cluster without this node's knowledge.
     fn target(&self, group: GroupId, tried: usize, is_down: bool) -> Option<NodeId> {
         let is_usable = |node: &NodeId| !is_down || self.storage.is_alive(*node);
         let has_leader =
@@ -183,7 +185,8 @@ impl Router {
         let nodes: Vec<NodeId> = match (self.metadata(), group) {
             (Some(metadata), META_GROUP) => metadata.nodes.keys().copied().collect(),
             (Some(metadata), _) => metadata.groups.get(&group)?.iter().copied().collect(),
-            // A restarted node has no metadata until a leader contacts it, which none does if it was removed.
+            // A restarted node has no metadata until a leader contacts it, and no leader does if the node
+            // was removed. Use the peers in its identity file.
             (None, _) => {
                 self.storage.identity.lock().identity.cluster.as_ref()?.peers.keys().copied().collect()
             }

@@ -1,9 +1,14 @@
 //! Checks that the namespaces of a request are still those that its client meant
 //! (`docs/design/metadata.md`).
 //!
-//! A group serves a request only if it agrees with this node's metadata, and otherwise the one that lags
-//! catches up. The metadata may then be newer than that in which the request's names were resolved, so
-//! every attempt compares the two.
+//! A namespace can be deleted, and its name or number reused, while a request runs. The metadata therefore
+//! records the *epoch* (a counter of namespace changes) of each namespace's last deletion. A group serves a
+//! request only if its epochs agree with this node's metadata. Otherwise the side that lags catches up, and
+//! the request is sent again.
+//!
+//! This node's metadata may then be newer than the metadata in which the request's names were resolved.
+//! `with_names` keeps the older version in a task-local, and `check_identity` compares the two before each
+//! read or write.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,8 +26,8 @@ use crate::metadata::ClusterMetadata;
 /// The metadata in which one attempt of a request resolves its names.
 struct Names {
     metadata: Option<Arc<ClusterMetadata>>,
-    /// Set once the attempt has used a namespace that was deleted since. All its later reads and writes fail
-    /// too, so that they cannot overtake the one that will be repeated.
+    /// Set once the attempt has used a namespace that was deleted since. All its later reads and writes
+    /// then fail too, so that they cannot overtake the failed operation, which will be repeated.
     are_outdated: Cell<bool>,
 }
 
@@ -41,7 +46,7 @@ pub(crate) fn with_names<F: Future>(
 }
 
 /// Returns whether the current request refers to namespaces by name. Its reads and writes must then be sent
-/// by its own task.
+/// by its own task, because the check of the names uses a task-local.
 pub(crate) fn uses_names() -> bool {
     NAMES.try_with(|_| ()).is_ok()
 }
@@ -84,7 +89,7 @@ impl Router {
         }
     }
 
-    /// Waits until the local copy of the metadata has a namespace epoch.
+    /// Waits until the local copy of the metadata has reached this namespace epoch.
     pub(crate) async fn await_namespace_epoch(&self, epoch: u64, deadline: Instant) -> Result<()> {
         let wait_until = wait_deadline(deadline);
         while self.metadata.namespace_epoch() < epoch {
@@ -100,7 +105,8 @@ impl Router {
         Ok(())
     }
 
-    /// Waits before a request is sent again, because it had another epoch for a namespace than its group.
+    /// Waits before a request is sent again, after its group has reported a different epoch for one of its
+    /// namespaces. If this node lags, it waits for newer metadata. If the group lags, it pauses briefly.
     pub(crate) async fn await_agreement(
         &self,
         group: GroupId,

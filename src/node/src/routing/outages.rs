@@ -1,4 +1,6 @@
-//! The groups that have no quorum, and the requests that need not wait for them (`docs/design/recovery.md`).
+//! Tracks the groups that have no quorum, so that requests fail quickly instead of waiting for them
+//! (`docs/design/recovery.md`). That includes a request for a key in a healthy group, if the key is locked
+//! by a transaction that waits for a group without a quorum.
 //!
 //! The control plane reports the outages. A wrong report costs only availability.
 
@@ -64,7 +66,8 @@ impl Router {
         Duration::from_millis(self.storage.own_config.request_timeout)
     }
 
-    /// Refuses a batch that would wait for a lock until the outage of another group ends.
+    /// Refuses a batch that needs a key which is locked by a cross-group transaction, if that transaction
+    /// cannot finish until the outage of another group ends.
     pub(crate) fn check_write_locks(&self, replica: &Group, batch: &Batch) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| {
             let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
@@ -74,7 +77,8 @@ impl Router {
         })
     }
 
-    /// Like [`Self::check_write_locks`], for a request to latch keys.
+    /// Like [`Self::check_write_locks`], for a request to latch keys, which makes other writes to them
+    /// wait.
     pub(crate) fn check_latch_locks(&self, replica: &Group, keys: &[Key]) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| keys.iter().any(|key| map.txns().is_locked_by(key, stalled)))
     }
@@ -105,8 +109,9 @@ impl Router {
         if self.outages.0.read().is_empty() {
             return Ok(());
         }
-        // A coordinator that is alive has aborted its transaction by then. The first requests that met the
-        // lock are still waiting, so they learn the cause too.
+        // A transaction counts as stalled after half the request timeout. If its coordinator is alive, it
+        // has aborted the transaction by then. The first requests that met the lock have not timed out yet,
+        // so they too get the error that names the cause.
         let stall_timeout = self.with_round_trips(self.request_timeout() / 2);
         let stalled_ms = replica.now_ms().saturating_sub(stall_timeout.as_millis() as u64);
         let map = replica.map().read();

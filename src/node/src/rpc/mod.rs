@@ -26,11 +26,11 @@ pub const BOOTSTRAP_COMMIT: Service = 18;
 pub const JOIN: Service = 19;
 /// Queries the RESP server of a node about its subscribers.
 pub(crate) const PUBSUB_QUERY: Service = 23;
-/// Acquires or releases a latch at the leader of a group.
+/// Acquires or releases a latch at the leader of a group. A latch makes other writes to its keys wait.
 pub(crate) const LATCH: Service = 20;
 /// Queries whether the receiver is coordinating a cross-group transaction.
 pub(crate) const TXN_IS_ACTIVE: Service = 22;
-/// Adds a cross-group write to the receiver's next commit round.
+/// Adds a cross-group write to the receiver's next commit round, a transaction that many such writes share.
 pub(crate) const JOIN_ROUND: Service = 39;
 /// Queries the leader of a group for the requests that would make a commit round fail.
 pub(crate) const PRECHECK: Service = 40;
@@ -44,12 +44,12 @@ pub const READ: Service = 25;
 pub(crate) const SHARED_READS: Service = 26;
 /// An infrequent request to the control plane. JSON.
 pub const ADMIN: Service = 27;
-/// Takes a frozen view, reads a piece of one, or releases one.
+/// Takes a frozen view (a copy-on-write clone of a large value), reads a piece of one, or releases one.
 pub(crate) const FROZEN_VIEW: Service = 36;
 
 /// Takes a frozen view of a value for a mirror, at the leader of its group.
 pub(crate) const MIRROR_VIEW: Service = 37;
-/// Starts or cancels a wait for the elements of keys, at the leader of their group. JSON.
+/// Starts or cancels a wait for the elements of keys, at the leader of their group.
 pub(crate) const BLOCKED_KEYS: Service = 38;
 /// Runs a script at the leader of its first key.
 pub(crate) const SCRIPT: Service = 29;

@@ -1,5 +1,6 @@
-//! Whether the node is active or idle. Background tasks that examine the node's state periodically, such as
-//! snapshots, eviction and reconciliation, wait while nothing changes that state.
+//! Whether the node is active or idle. Some background tasks, such as snapshots, eviction and
+//! reconciliation, examine the node's state periodically. While the control plane marks the node as idle,
+//! because nothing changes that state, those tasks run much less often.
 
 use std::time::Duration;
 

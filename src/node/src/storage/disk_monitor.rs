@@ -1,9 +1,10 @@
 //! The disk monitor: tracks free space and decides whether clients may write.
 //!
-//! The log always leaves the space for the snapshot that frees it. If it reaches that limit, writes wait
-//! while the node takes the snapshot. That is no [`Shortage`], for which the leader rejects client writes
-//! (`disk-full`, not applied). Reads, Raft's own entries, metadata writes, ticks and purges always continue.
-//! Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
+//! Only a snapshot lets the log be purged, so the log must always leave enough free space for one. If the
+//! log reaches that limit, writes wait while the node takes the snapshot. That does not count as a
+//! [`Shortage`]. During a shortage, the leader rejects client writes (`disk-full`, not applied). Reads,
+//! Raft's own entries, metadata writes, purges and the entries that only advance group time always
+//! continue. Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!
@@ -55,7 +56,7 @@ pub struct DiskState {
     pub free_bytes: Option<u64>,
     /// The kind of shortage, or `None` if clients may write.
     pub shortage: Option<Shortage>,
-    /// Its description for the user.
+    /// The description of the shortage, for the user.
     pub full: Option<String>,
     /// The bytes by which the log may still grow.
     pub(super) log_headroom_bytes: u64,
@@ -65,11 +66,13 @@ pub struct DiskState {
 pub struct DiskMonitor {
     dir: PathBuf,
     pub(crate) plan: DiskPlan,
-    /// The part of the probed free space for which a node on a tmpfs has no memory.
+    /// If the data directory is on a tmpfs, the part of the measured free space that the node must not use,
+    /// because it lacks the memory for it.
     withheld_bytes: u64,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
-    /// The latest measurements of the space that the node has, free or used.
+    /// The latest measurements of the node's *volume*: the free disk space plus what its log and snapshots
+    /// use.
     volume_samples: Mutex<VecDeque<u64>>,
     /// The bytes of writes that may begin before the disk is checked again.
     admissible_bytes: AtomicI64,
@@ -81,7 +84,8 @@ pub struct DiskMonitor {
     attempts: Mutex<BTreeMap<GroupId, u32>>,
 }
 
-/// A write that may add its bytes to the data, until this is dropped.
+/// A write that has begun and is not applied yet. Until this is dropped, its bytes count as data that may
+/// be added to the disk.
 pub(crate) struct WriteInFlight<'a> {
     disk: &'a DiskMonitor,
     bytes: u64,
@@ -93,7 +97,8 @@ impl Drop for WriteInFlight<'_> {
     }
 }
 
-/// Returns the shortage, and its description. Pure.
+/// Decides from these measurements whether the disk counts as full. Returns the kind of shortage and its
+/// description. `before` is the previous result: ending a shortage takes more space than avoiding one.
 fn shortage(
     plan: &DiskPlan,
     free_bytes: u64,
@@ -186,7 +191,8 @@ impl DiskMonitor {
         })
     }
 
-    /// Refuses a write that the shortage does not allow. `adds_data` is called only if there is one.
+    /// Refuses a write if the current shortage does not allow it. `adds_data` is called only during a
+    /// shortage.
     pub(crate) fn check(
         &self,
         node: NodeId,
@@ -258,11 +264,13 @@ impl Storage {
         let mut kept_free_bytes = disk.plan.kept_free_bytes + data.next_snapshot_bytes();
         let is_overfull = volume < data.snapshots + kept_free_bytes;
         if is_overfull {
-            // No snapshot fits until keys are deleted, and the deletes need the log.
+            // No snapshot fits until keys are deleted, and the deletes need the log. So let the log use a
+            // part of the space that is normally kept for the snapshot.
             kept_free_bytes = disk.plan.kept_free_bytes.max(volume.saturating_sub(data.snapshots) / 2);
         }
         let log_headroom_bytes = free.saturating_sub(kept_free_bytes + disk.plan.segment_bytes);
-        // The log grows to the size of the snapshots before it is purged again.
+        // The log may keep purged segment files for reuse, up to the size of the snapshots, because it
+        // grows to that size before it is purged again.
         let spare_bytes = data.snapshots.min(log_headroom_bytes / 2);
         let spare_bytes = spare_bytes - spare_bytes % disk.plan.segment_bytes;
         deps.log.limit_space(SpaceLimits {
@@ -295,8 +303,9 @@ impl Storage {
         *state = DiskState { free_bytes, shortage, full, log_headroom_bytes };
     }
 
-    /// Waits until a write [fits](DiskMonitor::admits), or until it is known whether the data does. Writes
-    /// that replace data must not be refused, and only applying them shows whether they do.
+    /// Waits until a write [fits](DiskMonitor::admits), no other write is in flight, or the disk is full.
+    /// The writes in flight count as if they all added data. They may only replace data, which shows once
+    /// they are applied, so this write waits for them instead of being refused.
     pub(crate) async fn await_disk(&self, bytes: usize, deadline: Instant) {
         loop {
             self.poll_disk();

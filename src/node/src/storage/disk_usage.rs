@@ -66,7 +66,8 @@ pub(super) fn used_bytes(data_dir: &Path) -> u64 {
     bytes_in(&data_dir.join("log")) + bytes_in(&data_dir.join("snapshots"))
 }
 
-/// Ignores files that cannot be examined, because they are created and removed all the time.
+/// Returns the disk space of the files under a directory. Ignores files that cannot be examined, because
+/// files are created and removed all the time.
 fn bytes_in(dir: &Path) -> u64 {
     let mut bytes = 0;
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {

@@ -1,9 +1,10 @@
-//! The registry of this node's frozen views: copy-on-write clones that outlive a request
+//! The registry of this node's frozen views: copy-on-write clones of a value or a whole group, from which
+//! streamed replies, backups and slot migrations read over several requests
 //! (`docs/design/large-values.md`).
 //!
-//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The pages
-//! that only views retain are measured periodically, count towards the node's memory, and are limited.
-//! Readers have only an ID, so a view can be dropped even if its reader has stalled.
+//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The
+//! pages that only views retain are measured periodically, count towards the node's memory, and are
+//! limited. Readers have only an ID, so a view can be dropped even if its reader has stalled.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -45,16 +46,18 @@ pub enum Frozen {
 /// What a view is for, which determines its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A streamed reply, a fetch or a mirror's transfer. Clients cause these, so they may retain only a share
-    /// of memory.
+    /// A streamed reply, a collection that another node fetches, or a mirror's transfer. Clients cause
+    /// these, so they may retain only a part of the memory.
     Client,
     /// A backup reads the view.
     Backup,
-    /// The base of a slot migration's next changes. It is charged, but only the migration drops it.
+    /// The state against which a slot migration computes the next changes to send. Its memory is counted,
+    /// but only the migration drops it.
     Migration,
 }
 
-/// Encodes the piece of a view that a cursor names. The format of both is the business of the view's creator.
+/// Encodes the piece of a view at a cursor. The creator of the view defines the formats of the cursor and
+/// the piece.
 type Encoder = Box<dyn FnMut(&Frozen, Bytes) -> Result<Bytes> + Send>;
 
 /// A copy-on-write view of stored data, which is read in pieces while the map changes.

@@ -1,8 +1,10 @@
-//! Detects a data directory that has files from different moments, as after an archive was unpacked over it.
+//! Detects a data directory that has files from different moments, as after an archive was unpacked over
+//! it.
 //!
-//! An old log beside newer snapshots is a valid state for Raft, and some crashes leave one. So the directory
-//! has one empty file whose name changes at each start and each snapshot. Unpacking an archive deletes
-//! nothing, and adds an older name. A crash cannot do that, because a rename is atomic.
+//! The files themselves do not reveal that: an old log beside newer snapshots is a valid state for Raft,
+//! and some crashes leave one. The directory therefore has one empty file, `generation-N`, which is renamed
+//! to the next number at each start and each snapshot. Unpacking an archive deletes nothing, so it adds a
+//! second such file with an older number. A crash cannot leave two, because a rename is atomic.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +21,8 @@ const PREFIX: &str = "generation-";
 pub struct Generation {
     /// The directory of the snapshots, so that the file is deleted with the node's data.
     dir: PathBuf,
-    /// A listing during a rename could miss the file, and a second one would then be created.
+    /// Locked during a rename. A concurrent listing could miss the file, and would then create a second
+    /// one.
     renaming: Arc<Mutex<()>>,
 }
 
@@ -30,7 +33,7 @@ impl Generation {
     /// If it has files from different moments.
     pub fn check(data_dir: &Path) -> anyhow::Result<Self> {
         let generation = Self { dir: data_dir.join("snapshots"), renaming: Arc::default() };
-        // Opening the snapshots reports an unreadable directory.
+        // An unreadable directory is ignored here, because opening the snapshots reports it.
         let numbers = generation.numbers().unwrap_or_default();
         ensure!(
             numbers.len() <= 1,

@@ -1,8 +1,9 @@
-//! Lowers the node's memory limit while the gaps in its heap leave less memory than `memory-max`
-//! (`docs/design/memory.md`).
+//! Lowers the node's memory limit while heap fragmentation leaves less usable memory than `memory-max`
+//! (`docs/design/memory.md`). The *gaps* are the free memory between values that the allocator cannot
+//! return to the operating system.
 //!
-//! The lower limit reaches the leaders like that of a smaller node. They evict keys or refuse writes, so the
-//! gaps never affect how the log is applied.
+//! The node reports the lower limit to the leaders, which treat it like a node with less memory. They evict
+//! keys or refuse writes, so the gaps never affect how a replica applies the log.
 
 use std::sync::atomic::Ordering;
 
@@ -28,7 +29,7 @@ impl Storage {
         self.replicas.deps().plan.limit_beside_gaps(self.config.load().memory_max, gap_bytes)
     }
 
-    /// Returns what this node can provide now.
+    /// Returns the resources that this node reports to its peers, including its current fragmentation.
     pub fn capacity(&self) -> Capacity {
         let mut capacity = Capacity::of(&self.own_config);
         capacity.gap_bytes = self.gap_bytes.load(Ordering::Relaxed);

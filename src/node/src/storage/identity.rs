@@ -1,5 +1,9 @@
-//! The node's identity: a small file in the data directory, written before the node communicates with any
-//! other.
+//! The node's identity: the file `node.json` in the data directory, which is written before the node
+//! communicates with any other.
+//!
+//! It records which node and cluster the directory belongs to. It also has the facts that the node must
+//! know before it opens a Raft group, such as the addresses of its peers and the replicas that must stay
+//! closed. Every change is durable before it takes effect in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,19 +44,21 @@ pub struct NodeIdentity {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<String>,
     /// The nodes that have run in two processes at once, each with the addresses of both. This node refuses
-    /// them for good, and does not start if it is one of them.
+    /// them permanently, and does not start if it is one of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub duplicated: DuplicatedNodes,
     /// The node whose bootstrap this node has promised to take part in, until it belongs to a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promised_to: Option<BootstrapCoordinator>,
-    /// The longest lease that this node may have promised and that may not have ended yet, in ms.
+    /// The duration of the longest leader lease that this node may have promised and that may not have
+    /// ended yet, in ms. After a restart, the node does not vote for that long.
     #[serde(default)]
     pub lease_ms: Option<u64>,
     /// Whether the leader of the meta group has confirmed that the node was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
-    /// For each group that this node has left, where its log ended when it was deleted.
+    /// For each group that this node has left, its *log floor*: the position at which its log ended when it
+    /// was deleted. If the node rejoins the group, it votes as if it still had that log.
     pub floors: BTreeMap<GroupId, LogFloor>,
     /// The repairs that an operator has recorded.
     #[serde(default, skip_serializing_if = "ManualRepairs::is_empty")]
@@ -63,12 +69,12 @@ pub struct NodeIdentity {
     /// The recovery from a lost quorum that the cluster has not finished yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<PendingRecovery>,
-    /// What the node's configuration gave when it last started, or `None` before its first start in a
-    /// cluster.
+    /// The settings and users in the node's configuration when it last started, or `None` before its first
+    /// start in a cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configured: Option<Configured>,
-    /// The [fingerprints](super::dump_fingerprint) of the files of Redis that the node has written or has
-    /// seen before.
+    /// The [fingerprints](super::dump_fingerprint) of the Redis data files, such as dumps, that the node
+    /// has written or has seen before.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub known_dumps: BTreeSet<String>,
 }
@@ -84,7 +90,8 @@ pub struct BootstrapCoordinator {
     pub peer: String,
 }
 
-/// The peer addresses that a node has advertised. A copy of its data directory searches for it there.
+/// The peer addresses that a node has advertised. A node that starts from a copy of the data directory uses
+/// them to check whether the original is still running.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnAddress {
     /// The last address of this data directory that the cluster has accepted. It is `None` if the node has
@@ -318,7 +325,7 @@ impl IdentityFile {
         self.set(NodeIdentity { recovery, ..self.identity.clone() })
     }
 
-    /// Durably records the end of a group's log before it is cleared.
+    /// Durably records where a group's log ends, before that log is deleted.
     ///
     /// # Errors
     /// If the file cannot be replaced or synced. The identity in memory is then unchanged.

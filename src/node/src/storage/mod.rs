@@ -1,4 +1,10 @@
-//! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the node.
+//! The storage of this node: its replicas of groups, their disk and snapshots, and the identity of the
+//! node.
+//!
+//! `Storage` is the lowest layer of the node with state, which all other layers share. It also has the
+//! state that concerns the whole node: the configuration in effect, the memory usage, and whether the node
+//! is stopping or has failed. The submodules add the background tasks that watch the disk and take
+//! snapshots.
 
 mod activity;
 mod disk_monitor;
@@ -96,7 +102,7 @@ pub struct Storage {
     pub disk: DiskMonitor,
     /// The schedule and the statistics of snapshots.
     pub snapshots: Snapshots,
-    /// `None` if the stores are simulated.
+    /// Detects a data directory with files from different moments. `None` if the stores are simulated.
     generation: Option<Generation>,
     saves: Mutex<Saves>,
     /// The views that clients, backups and migrations are reading.
@@ -109,9 +115,10 @@ pub struct Storage {
     map_bytes: AtomicU64,
     /// The highest value of `memory` so far.
     peak_bytes: AtomicU64,
-    /// The gaps in the heap, in bytes, if they lower the memory limit. Otherwise 0.
+    /// The bytes lost to heap fragmentation, if they lower the memory limit. Otherwise 0.
     gap_bytes: AtomicU64,
-    /// Signalled when the gaps change the memory limit of this node, or a peer reports another capacity.
+    /// Signalled when fragmentation changes the memory limit of this node, or a peer reports another
+    /// capacity.
     pub memory_limits_changed: watch::Sender<()>,
     /// The sum of all [`TransferCharge`]s.
     charged_bytes: Arc<AtomicU64>,
@@ -124,7 +131,8 @@ pub struct Storage {
     /// The nodes that this node waits for while it has no cluster, as of the last time that it probed them.
     pub bootstrap_wait: Mutex<Option<String>>,
     draining: AtomicBool,
-    /// Whether the node has stopped in a process that continues. Its remaining requests then end early.
+    /// Whether the node has stopped although its process continues to run. Its remaining requests then end
+    /// early.
     pub is_released: AtomicBool,
     stop_request: watch::Sender<Option<StopRequest>>,
 }
@@ -185,8 +193,9 @@ impl Storage {
         self.config.store(Arc::new(config));
     }
 
-    /// Returns the memory limit of a node with this capacity. A peer's own report could predate the setting
-    /// of the cluster, for example after a restart, and a leader that believed it would evict keys.
+    /// Returns the memory limit of a node with this capacity. The cluster's setting takes precedence,
+    /// because a peer's own report could predate it, for example after a restart. A leader that believed
+    /// such a report would evict keys needlessly.
     pub(crate) fn memory_max_of(&self, capacity: &Capacity) -> u64 {
         capacity.memory_max(*self.cluster_memory_max.lock())
     }
@@ -244,7 +253,7 @@ impl Storage {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// Returns a charge of 0 bytes.
+    /// Returns a guard with which a transfer counts its memory towards the node's. It starts at 0 bytes.
     pub(crate) fn transfer_charge(&self) -> TransferCharge {
         TransferCharge::new(self.charged_bytes.clone())
     }
@@ -301,9 +310,9 @@ impl Storage {
         self.replicas.get(group).is_some()
     }
 
-    /// Waits while the heap leaves no space for the copies of further large requests. Call this before
-    /// reading more of one. The client buffers alone do not show that, because the writes of a disconnected
-    /// client stay queued.
+    /// Waits briefly while the heap has no space for further large requests. Call this before reading more
+    /// of a large request. The limit on client buffers is not enough, because the writes of a disconnected
+    /// client stay queued after its buffers are freed.
     pub async fn await_heap(&self) {
         let plan = &self.replicas.deps().plan;
         let deadline = tokio::time::Instant::now() + HEAP_WAIT_MAX;

@@ -1,4 +1,10 @@
-//! The registry of this node's replicas.
+//! The registry of this node's replicas, which opens, closes and deletes them, and never has two replicas
+//! of one group open.
+//!
+//! A replica is kept closed if its snapshot is corrupt or missing, until a peer sends one. It is also kept
+//! closed if it has *diverged*: it has committed entries that its group has lost. Before a replica's data
+//! is deleted, the end of its log is saved as its *floor*. If the replica is opened again, it votes as if
+//! it still had that log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +37,7 @@ pub struct Replicas {
     diverged: Mutex<BTreeMap<GroupId, Divergence>>,
     /// Where each group's log ended when it was deleted from this disk.
     floors: Mutex<BTreeMap<GroupId, LogFloor>>,
-    /// Groups that were retired but whose data has not been deleted yet.
+    /// The groups that `retire` has closed, but whose data has not been deleted yet.
     retiring: Mutex<BTreeSet<GroupId>>,
     /// Locked while a group opens or closes, so that no group is ever open twice.
     changing: tokio::sync::Mutex<()>,
@@ -88,7 +94,7 @@ impl Replicas {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Opens a group. One that needs a peer's snapshot stays closed until it has been repaired.
+    /// Opens a group. A group that needs a peer's snapshot stays closed until it has been repaired.
     pub async fn open(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
         let _changing = self.changing.lock().await;
         anyhow::ensure!(!self.is_stopping(), "the node is stopping");
@@ -166,7 +172,8 @@ impl Replicas {
     }
 
     async fn open_or_keep_closed(&self, id: GroupId) -> anyhow::Result<Arc<Group>> {
-        // The replica may have been open until a moment ago, so it counts as closed only from now on.
+        // The replica may have been open until a moment ago, and may have promised a lease then. The pause
+        // in its voting must therefore begin now, and not at the start of the process.
         let opened = Group::open(id, &self.deps, self.floor(id), Instant::now()).await;
         if let Some(need) = opened.as_ref().err().and_then(|error| error.downcast_ref::<NeedsSnapshot>()) {
             self.keep_closed(need.clone());

@@ -1,5 +1,5 @@
 //! Saves: snapshots of all replicas of this node, which a client requests with Redis's `SAVE` or `BGSAVE`.
-//! With `--dbfilename`, a save also writes a dump.
+//! With `--dbfilename`, a save also writes a *dump*, a file in Redis's RDB format.
 
 use std::fs::{self, File};
 use std::io;
@@ -44,8 +44,8 @@ pub enum SaveError {
 /// The state of this node's saves.
 #[derive(Debug, Clone, Copy)]
 pub struct SaveStatus {
-    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. With a
-    /// dump, only saves count. At first it is the time at which the node started.
+    /// The Unix time by which every data group last had a new snapshot, requested or automatic, in ms. If
+    /// dumps are configured, only requested saves count. At first it is the time at which the node started.
     pub saved_ms: u64,
     /// How long the current save has been running, if there is one.
     pub running_for: Option<Duration>,
@@ -76,8 +76,9 @@ impl Saves {
         Self { saved_ms: wall_ms(), started_at: None, last_took: None, has_failed: false, count: 0 }
     }
 
-    /// Accounts for automatic snapshots, the oldest of which is from `oldest_ms`. Clients wait for the end of
-    /// a save by watching the time, so it does not change during one.
+    /// Counts the automatic snapshots as a save at `oldest_ms`, the time of the oldest of them. Clients
+    /// detect the end of a requested save by watching `saved_ms`, so it does not change while one is
+    /// running.
     fn observe(&mut self, oldest_ms: u64) {
         if self.started_at.is_none() && oldest_ms > self.saved_ms {
             self.saved_ms = oldest_ms;
@@ -153,8 +154,9 @@ impl Storage {
         times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(0)
     }
 
-    /// Renames a synced file to `dump`, so that the next start knows whichever of the two a crash leaves.
-    /// Blocks on the disk.
+    /// Renames the synced file `finished` to `dump`. The fingerprint of the new file is recorded first, so
+    /// that after a crash the next start recognises the dump, whether it is the old or the new one. Blocks
+    /// on the disk.
     ///
     /// # Errors
     /// If the file cannot be recorded or renamed.
@@ -166,13 +168,15 @@ impl Storage {
         self.identity.lock().set_known_dumps(known.clone())?;
         fs::rename(finished, dump)?;
         File::open(dump.parent().unwrap_or(dump))?.sync_all()?;
-        // An operator who puts the older dump back expects it to be loaded, and must learn that it is not.
+        // Forget the old dump. If an operator puts it back and expects it to be loaded, the next start must
+        // see an unknown file, so that it can report that the file is not loaded.
         known.retain(|fingerprint| *fingerprint == new || Some(fingerprint) != old.as_ref());
         self.identity.lock().set_known_dumps(known)
     }
 }
 
-/// Returns the length and the end of a file of Redis. A dump ends with its checksum.
+/// Returns a fingerprint of a Redis data file: its length and its last 8 bytes, which in a dump are the
+/// checksum.
 ///
 /// # Errors
 /// If the file cannot be read.

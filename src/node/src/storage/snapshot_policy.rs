@@ -1,20 +1,21 @@
-//! The snapshot policy: when a group needs a snapshot. Pure.
+//! The snapshot policy, which decides when a group needs a snapshot. It only computes: the snapshot
+//! scheduler collects each group's statistics, and takes the snapshots.
 //!
-//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has bytes,
-//! as Redis does before it rewrites its append-only file. One snapshot byte is then written for each log
-//! byte. The log takes at most half of the disk space that the next snapshot leaves, and `snapshot-log` is
-//! the minimum.
+//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has
+//! bytes, as Redis does before it rewrites its append-only file. One snapshot byte is then written for each
+//! log byte. The log takes at most half of the disk space that the next snapshot leaves, and `snapshot-log`
+//! is the minimum.
 //!
 //! Log size alone does not limit startup time: a tiny change takes nearly as long to apply as one of a
-//! hundred bytes, and several times longer than loading a snapshot entry. So a snapshot is also due after
-//! [`SNAPSHOT_CHANGES`] changes, or after one for each entry if the group has more.
+//! hundred bytes, and several times longer than loading a key from a snapshot. So a snapshot is also due
+//! after [`SNAPSHOT_CHANGES`] changes, or after one change for each key if the group has more keys.
 //!
-//! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and be
-//! outdated at once. Logs may then grow to four times `snapshot-log`, or by as much more as the map has
-//! grown.
+//! During a bulk load (an import or slot migration), a snapshot would only rewrite the log's contents and
+//! be outdated at once. The log may then grow to four times `snapshot-log`, or to its usual limit plus the
+//! growth of the map if that is more.
 //!
-//! Deletes, flushes and expiry write little log. So a periodic snapshot is also due if the previous snapshot
-//! and the log are mostly obsolete, and the node then frees their disk space.
+//! Deletes, flushes and expiry write little log. So a periodic snapshot is also due if the previous
+//! snapshot and the log are mostly obsolete, and the node then frees their disk space.
 
 use std::time::Duration;
 
@@ -103,7 +104,7 @@ impl Policy {
     }
 
     /// Returns whether a group is due for a periodic snapshot after which none of its log is retained. A
-    /// lagging follower then receives that snapshot, which is the smaller of the two.
+    /// lagging follower then receives the new snapshot, which is smaller than the obsolete log.
     pub(crate) fn reclaims_disk(&self, stats: &GroupStats) -> bool {
         stats.waited >= self.interval && stats.is_mostly_obsolete()
     }
@@ -111,8 +112,8 @@ impl Policy {
     /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
     pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
-        // The map in memory is intact, and everything that needs the snapshot is blocked until it is
-        // replaced.
+        // A corrupt snapshot is replaced first. The map in memory is intact, and everything that needs the
+        // snapshot is blocked until then.
         if stats.corrupt && !paused && stats.waited >= pause_after(CORRUPT_PAUSED_AS_FAILED) {
             return Some(f64::INFINITY);
         }
@@ -120,8 +121,8 @@ impl Policy {
         if stats.in_flight || (stats.new_bytes == 0 && !self.reclaims_disk(stats)) {
             return None;
         }
-        // Writes are waiting, and the earlier attempts may have failed only because the data did not fit
-        // then.
+        // Writes are waiting for disk space, so skip the usual backoff. Earlier attempts may have failed
+        // only because the data did not fit at that time.
         if stats.frees_disk && (stats.failures == 0 || stats.waited >= SNAPSHOT_CHECK_INTERVAL) {
             return Some(stats.new_bytes as f64);
         }

@@ -141,7 +141,8 @@ impl Snapshots {
 impl Storage {
     /// Takes snapshots and purges the log, as the snapshot policy requires. Never returns.
     pub async fn take_snapshots(self: Arc<Self>) {
-        // The groups that have requested the purge of an obsolete log. Raft executes a purge later.
+        // The groups that have requested the purge of an obsolete log. Raft executes a purge later, and the
+        // log files are shrunk once it has.
         let mut purging = BTreeSet::new();
         loop {
             let before = self.map_bytes();
@@ -389,8 +390,8 @@ mod tests {
 
     use super::*;
 
-    /// Otherwise a bulk-loaded group would seem to have grown less than its log, and take the next snapshot
-    /// too early.
+    /// If the writes during a snapshot did not count as growth, a bulk-loaded group would seem to have
+    /// grown less than its log, and would take the next snapshot too early.
     #[test]
     fn writes_during_a_snapshot_count_as_growth() {
         let snapshots = Snapshots::default();

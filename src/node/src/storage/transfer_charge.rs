@@ -1,4 +1,5 @@
-//! Counts the memory that a transfer holds outside the maps towards the node's memory.
+//! Makes the memory that a transfer between nodes uses outside the maps count towards the node's memory
+//! limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

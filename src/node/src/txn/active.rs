@@ -1,8 +1,10 @@
-//! The transactions that this node is coordinating.
+//! The cross-group transactions that this node is coordinating.
 //!
-//! A resolver leaves a transaction alone while any node reports it as active. Its query would abort a slow
-//! transaction, and keep the coordinator from aborting one whose participant is unavailable. A wrong or
-//! missing report is safe.
+//! If a transaction stays prepared for too long, a participant's leader *resolves* it: it queries all
+//! participants, and commits or aborts accordingly. That query would abort a transaction that is merely
+//! slow, and would keep the coordinator from aborting one whose participant is unavailable. A resolver
+//! therefore leaves a transaction alone while any node reports it as active. Correctness does not depend on
+//! these reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,10 @@
-//! Executes a command whose keys are in several groups, as a user of the [`Coordinator`].
+//! Executes a single command whose keys are in several groups, such as `RENAME` or `LMOVE`, with the
+//! [`Coordinator`].
+//!
+//! A transaction in which each command has its keys in one group is committed directly. Most other commands
+//! run *optimistically* (`optimistic.rs`): this node reads their keys into a scratch map, executes the
+//! command there as a *dry run*, and commits the changes on the condition that the keys are unchanged.
+//! After a conflict, the next attempt first *latches* the keys, which makes other writes to them wait.
 
 use std::collections::BTreeMap;
 
@@ -48,8 +54,8 @@ impl Coordinator {
         txn.commands.iter().all(|nested| self.router.is_one_group(nested.keys()))
     }
 
-    /// Returns the branch of a command, if only its conditions need to be evaluated here, because each group
-    /// can execute its own commands.
+    /// Returns the if-then-else branch of a command if this node needs to evaluate only its conditions,
+    /// because each group can execute its own commands.
     fn divisible_branch<'a>(&self, command: &'a Command) -> Option<&'a Branch> {
         match command {
             Command::Branch(branch) => Some(branch),
@@ -63,8 +69,8 @@ impl Coordinator {
     }
 
     /// Reads the keys that a command needs into a scratch map. Also returns the conditions that they are
-    /// unchanged. `fetched` keeps the collections that came from other nodes. With `only_compares`, it reads
-    /// only the compared keys and the lock of a fence.
+    /// unchanged. `fetched` keeps the collections that came from other nodes. With `only_compares`, it
+    /// reads only the compared keys, and the lock whose fencing token the request has.
     async fn load_scratch(
         &self,
         command: &Command,
@@ -113,7 +119,8 @@ impl Coordinator {
     }
 }
 
-/// A move reads under the lock of its first prepare, so it copies neither collection.
+/// To move an element, the source group pops it in its prepare, and the destination then pushes it. Neither
+/// collection is copied to this node.
 impl OptimisticWork for &MoveElement {
     type Output = WriteOk;
     type Error = Error;
@@ -128,8 +135,9 @@ impl OptimisticWork for &MoveElement {
 
 /// A command whose writes in one group depend on its reads in another.
 ///
-/// A large collection is staged first. Further attempts send what has changed meanwhile, so that the keys are
-/// latched only for a short last one.
+/// A large collection is first *staged*: it is copied to its destination group in chunks, without changing
+/// any key. Further attempts send only what has changed meanwhile, so that the keys need to be latched only
+/// during a short last attempt.
 struct DependentWrite<'a> {
     command: &'a Command,
     /// The collections that came from other nodes.
@@ -204,7 +212,8 @@ impl OptimisticWork for DependentWrite<'_> {
     }
 }
 
-/// Checks the fence of an idempotent request, if it has one, against the lock that was read into `scratch`.
+/// Checks the fencing token of an idempotent request, if it has one, against the lock that was read into
+/// `scratch`.
 fn check_fence(once: &Idempotent, scratch: &DryRun) -> Result<(), Rejection> {
     let Some(fence) = &once.fence else { return Ok(()) };
     let lock = scratch.entry(&fence.lock, &ValuePart::Full).map(|entry| LockValue::parse(&entry.value));
@@ -227,8 +236,8 @@ async fn commit_with_record(
     let work = IdempotentTxn { txn, store: &store, needs_replies: dry_run_ms.is_none() };
 
     match optimistic.commit(Work::Idempotent(work)).await? {
-        // A group has refused its whole share because of the size of its data. A later copy must be refused
-        // too.
+        // A group has refused its part of the transaction because of the size of its data. Store the
+        // refusal, so that a repetition of the request is refused too.
         Some(WriteOk {
             reply: Reply::Rejected(refusal @ (Rejection::TooCostly | Rejection::OverBudget)),
             ..
@@ -237,8 +246,8 @@ async fn commit_with_record(
     }
 }
 
-/// Stores the final refusal of an idempotent request. Returns `None` if another copy has stored its result
-/// first.
+/// Stores the final refusal of an idempotent request in its record. Returns `None` if another copy of the
+/// request has stored its result first.
 async fn store_refusal(
     once: &Idempotent,
     refusal: Rejection,
@@ -249,7 +258,8 @@ async fn store_refusal(
     let work = IdempotentTxn { txn: &txn, store: &store, needs_replies: false };
 
     let mut written = optimistic.commit(Work::Idempotent(work)).await?;
-    // If the budget is so small that only a marker was stored, the commit has no reply of its own.
+    // If the memory budget for records is so small that the record has only a marker instead of the result,
+    // the commit's reply lacks the refusal.
     if let Some(WriteOk { reply: reply @ Reply::Many(_), .. }) = &mut written {
         *reply = Reply::Rejected(refusal);
     }

@@ -1,8 +1,10 @@
-//! Delegated commits, which make forwarded scripts exactly-once (`docs/design/exactly-once.md`).
+//! Delegated commits, which make forwarded scripts and cross-group writes exactly-once
+//! (`docs/design/exactly-once.md`).
 //!
-//! The client's node begins a proposal and sends its tag with the script. The node that runs the script
-//! commits the replies and the writes atomically. If no response arrives, the client's node recovers the
-//! replies or fences the commit.
+//! The client's node begins a *proposal* in a group, which gives the request a unique id there. It forwards
+//! the request with the proposal's *tag*, which contains that id. The receiving node commits the writes,
+//! and atomically stores the replies under the id. If no response arrives, the client's node queries the
+//! group. The group either returns the replies or *fences* the id, so that the request can never commit.
 
 use bytes::Bytes;
 use quorate_api::error::{Error, ErrorKind, Result};

@@ -1,8 +1,9 @@
-//! Keeps the fields of latched hashes from expiring while a script runs (`docs/design/transactions.md`).
+//! Keeps the fields of hashes from expiring while a script runs on them (`docs/design/transactions.md`).
 //!
-//! A latch holds back only requests, but every replica expires fields when it applies the log. The hashes
-//! therefore get the read lock of a prepared transaction, which is replicated. Readers that would see a field
-//! expire wait meanwhile.
+//! After a conflict, a script *latches* its keys at their leaders, which makes other writes to them wait. A
+//! latch cannot stop a field from expiring, because every replica expires fields when it applies the log.
+//! The hashes therefore also get the read lock of a prepared transaction, which is replicated. Readers that
+//! would see a field expire wait meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,8 +48,9 @@ impl Drop for ExpiryLock {
 }
 
 impl Coordinator {
-    /// Locks latched keys, and returns their entries without the elements of large collections. A later read
-    /// would wait for the lock. The keys of a group that refuses the lock are left out.
+    /// Locks keys that the caller has latched. Also returns their entries, without the elements of large
+    /// collections, because a later read would have to wait for this lock. The keys of a group that refuses
+    /// the lock are left out.
     ///
     /// # Errors
     /// If a key cannot be routed.

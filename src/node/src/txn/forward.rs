@@ -1,9 +1,12 @@
-//! Sends an unconditional cross-group write to the node that runs the commit rounds, exactly once
-//! (`docs/design/transactions.md`).
+//! Forwards an unconditional cross-group write to the node that runs the commit rounds, exactly once
+//! (`docs/design/transactions.md`). A *commit round* (in this file, a *round*) is one transaction that
+//! commits the waiting writes of many clients. A request's commands for one group are its *share* in that
+//! group.
 //!
 //! The request has a proposal id in each of its groups, under which that group stores its replies at the
-//! commit. If no response arrives, the client's node recovers the replies from all groups, or one group
-//! fences the request.
+//! commit. If no response arrives, the client's node queries the groups. Either all of them return the
+//! replies, or one group *fences* the id, which means that it will refuse the request. The request can then
+//! be sent again safely.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +54,8 @@ impl Coordinator {
         deadline: Instant,
     ) -> AttemptResult {
         if failures > 0 {
-            // This node and the other one must first learn of the same failure or recovery.
+            // Pause before a retry, so that this node and the node that runs the rounds can learn of the
+            // same failure or recovery.
             sleep_until(wait_deadline(deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
         }
         let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
@@ -91,9 +95,9 @@ impl Coordinator {
         recover(shares, &proposals, deadline).await
     }
 
-    /// Returns once `node` is late and no longer runs the commit rounds. It may be cut off from all nodes but
-    /// this one. A node that is only busy is not abandoned, because that would fence the request, and so
-    /// abort the round with all its other requests.
+    /// Returns once the response of `node` is overdue, and `node` no longer runs the commit rounds. It may
+    /// have been cut off from all nodes but this one. A node that is only busy is not abandoned, because
+    /// that would fence the request, and so abort the round with all its other requests.
     async fn await_replacement(&self, node: NodeId) {
         loop {
             sleep(self.round_overdue()).await;
@@ -118,7 +122,8 @@ impl Coordinator {
     }
 }
 
-/// Learns the outcome of a request from its groups. Every attempt needs all of them, so one fence is enough.
+/// Queries the groups of a request for its outcome. The request cannot commit without all of them, so if
+/// one group fences it, it was not applied.
 async fn recover(shares: &Shares, proposals: &[DelegatedProposal<'_>], deadline: Instant) -> AttemptResult {
     let mut queries = FuturesUnordered::new();
     for (&group, proposal) in shares.keys().zip(proposals) {
@@ -155,7 +160,8 @@ fn read_request(input: &mut Decoder) -> Result<(Shares, Instant), DecodeError> {
     while shares.is_empty() || input.remaining() > 0 {
         let (group, tag, count): (GroupId, ProposalTag, usize) = input.value()?;
         let commands = decode_commands(input.bytes()?, count)?;
-        // This node's own leaders trust what it encodes, and an entry that does not decode stops a replica.
+        // Validate the commands here. The groups that this node leads do not check a batch that it has
+        // encoded, and a log entry that cannot be decoded stops a replica.
         if !commands.iter().all(|command| command.can_be_nested()) {
             return Err(DecodeError::Invalid("command in a transaction"));
         }

@@ -1,9 +1,10 @@
-//! Commits the idempotency record of a cross-group transaction together with its writes
-//! (`docs/design/idempotency.md`).
+//! Commits the idempotency record of a cross-group transaction atomically with its writes
+//! (`docs/design/idempotency.md`). The record stores the result, for every later *copy* of the request with
+//! the same idempotency key.
 //!
-//! The record must contain the replies of all groups, so its group is prepared last, and adds its own replies
-//! to those of the others. If another copy of the request has stored a record meanwhile, that prepare is
-//! rejected, and the whole attempt aborts.
+//! The record must contain the replies of all groups. Its group is therefore prepared last, and adds its
+//! own replies to those of the others. If another copy of the request has stored a record meanwhile, that
+//! prepare is rejected, and the whole attempt aborts.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ impl Coordinator {
 }
 
 impl IdempotentTxn<'_> {
-    /// Returns the share of the record's group, given the replies of the other groups.
+    /// Returns the part of the transaction that the record's group prepares, given the replies of the other
+    /// groups.
     fn last_share(
         &self,
         shares: &Shares,

@@ -1,7 +1,8 @@
 //! Acquires latches at the leaders of groups, for read-modify-write transactions that have had a conflict.
 //!
-//! Groups are latched in ascending order, the order in which transactions lock them, which rules out
-//! deadlock.
+//! A *latch* is a claim on keys in a leader's memory, which makes other writes to them wait. The
+//! transaction's next attempt can then read and commit without another conflict. Groups are latched in
+//! ascending order, the order in which transactions lock them, which rules out deadlock.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ use crate::routing::{Attempt, attempt_of, queue_full, should_reroute, wait_deadl
 use crate::rpc;
 use crate::rpc::{Declined, Forwarded};
 
-/// The body of [`rpc::LATCH`]. The sender borrows its keys.
+/// The body of [`rpc::LATCH`]. It is generic so that the sender can borrow its keys.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LatchRequest<K = Vec<Key>> {
     group: GroupId,
@@ -101,7 +102,8 @@ impl Coordinator {
             let ticket = self.latch_local(leader, group, id, keys, deadline).await;
             return attempt_of(ticket.map(|ticket| GroupLatch::Local { _ticket: ticket }));
         }
-        // Created before the call, so that a cancelled request is released too.
+        // The latch is created before the call, so that dropping it sends a release even if the call is
+        // cancelled.
         let latch =
             GroupLatch::Remote { transport: self.router.storage.transport.clone(), leader, group, id };
         let request = LatchRequest { group, id, timeout_ms: millis_until(deadline), keys };

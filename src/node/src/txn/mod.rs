@@ -1,12 +1,19 @@
-//! The commit driver, which makes writes to keys in several groups atomic (`docs/design/transactions.md`).
+//! The transaction coordinator, which makes writes to keys in several groups atomic
+//! (`docs/design/transactions.md`). `Coordinator::commit` is the entry point.
 //!
-//! Each group prepares its share, which locks its keys. The transaction has committed once all have prepared.
-//! The first attempt prepares them in parallel, and waits only briefly for a lock, because that may deadlock.
-//! After a conflict, the coordinator aborts and retries in ascending group order. Groups may then wait for
-//! locks without deadlock, because a waiting transaction has locks only in lower-numbered groups.
+//! Each group, or *participant*, prepares its *share*, which is the transaction's conditions and commands
+//! on that group's keys. A prepare locks the keys. The transaction has committed once all groups have
+//! prepared. The first attempt prepares them in parallel, and waits only briefly for a lock, because that
+//! may deadlock. After a conflict, the coordinator aborts and retries in ascending group order. Groups may
+//! then wait for locks without deadlock, because a waiting transaction has locks only in lower-numbered
+//! groups.
+//!
+//! Unconditional writes of many clients share one transaction, called a *commit round* (`rounds.rs`). A
+//! transaction that reads before it writes may *latch* its keys at their leaders, which makes other writes
+//! to them wait (`latch.rs`).
 //!
 //! A transaction reported as `not_applied` never commits. If the coordinator fails midway, the participants
-//! resolve the transaction themselves.
+//! resolve the transaction themselves (`resolver.rs`).
 
 pub mod active;
 mod cross_group;
@@ -53,21 +60,21 @@ use crate::rpc::GroupRead;
 use crate::writes::Writer;
 use crate::{Acknowledge, WriteOk};
 
-/// What the commit driver commits.
+/// The kinds of work that the coordinator commits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Work<'a> {
     /// A transaction of which each command has its keys in one group.
     Txn(&'a Txn),
-    /// Such a transaction without conditions, which shares a commit round with others. It is rejected if it
-    /// is too large.
+    /// Like `Txn`, but without conditions, so that it can share a commit round with other requests. It is
+    /// rejected if it is too large for one.
     Shared(&'a Txn),
-    /// Such a transaction for an idempotent request, whose result commits with it.
+    /// Like `Txn`, for an idempotent request, whose result is stored in the same commit.
     Idempotent(IdempotentTxn<'a>),
     /// The move of an element to another group.
     Move(&'a MoveElement),
 }
 
-/// What a user of the commit driver asks for besides atomicity.
+/// The options of a commit.
 #[derive(Debug, Default)]
 pub(crate) struct CommitOptions {
     /// See [`Locking::latch`].
@@ -84,10 +91,11 @@ pub struct Coordinator {
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
     queue: RoundQueue,
-    /// The bytes that this node may have in any queue for commit rounds, times the number of nodes.
+    /// Limits the bytes that this node's requests may occupy in the queue for commit rounds, at whichever
+    /// node runs them. A request takes its size times the number of nodes, so that each node gets an equal
+    /// part of `queue_bytes_max`.
     queue_budget: Semaphore,
-    /// The size of the requests that wait for a commit round or are in one. Each node of the cluster has an
-    /// equal part.
+    /// The maximum total size of the requests of all nodes that wait for a commit round or are in one.
     queue_bytes_max: usize,
     /// The prepares that this node has sent.
     pub prepares: PrepareCounts,
@@ -144,7 +152,8 @@ impl Coordinator {
             let leaves_conflict_to_caller = match work {
                 // What a script has read is probably outdated by now.
                 Work::Txn(_) if delegation.is_some() => true,
-                // A staged value does not migrate with its slot, and only the caller can stage it again.
+                // A large value that was copied (staged) to a group in advance does not migrate with its
+                // slot, and only the caller can copy it again.
                 Work::Txn(txn) => locking.conflicts > 0 && (latch.is_some() || has_staged_value(txn)),
                 // These transactions may not lock their groups in order, so waiting for the lock could
                 // deadlock. The caller can use latches instead, which are acquired in order.
@@ -201,7 +210,8 @@ impl Coordinator {
     async fn try_shared(&self, txn: &Txn, failures: u32, deadline: Instant) -> Result<WriteOk, Failure> {
         let shares = Arc::new(self.shares(txn)?);
         for &group in shares.keys().filter(|&&group| self.router.is_down(group)) {
-            // This fails without waiting for a commit round, unless the group has just returned.
+            // If a group is down, this read fails at once, so the request does not wait for a commit round.
+            // It succeeds only if the group has just recovered.
             self.read_time(group, deadline).await?;
         }
         Ok(merge_replies(self.submit(&shares, failures, deadline).await?, &shares)?)
@@ -276,7 +286,8 @@ impl Coordinator {
     async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {
-            // The probe of a group that is down ends the attempt before it has locked keys in the others.
+            // A group that is down is always probed. The failed probe then ends the attempt before it has
+            // locked keys in the other groups.
             Some(time_ms) if time_ms > 0 && !self.router.is_down(group) => Ok(time_ms),
             _ => self.probe(group, deadline.min(self.probe_deadline())).await,
         }

@@ -1,9 +1,12 @@
-//! The optimistic engine (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). Scripts,
-//! `MULTI` blocks that need intermediate results, and commands whose keys span groups are its users.
+//! Optimistic transactions (Kung and Robinson, "On Optimistic Methods for Concurrency Control", 1981). They
+//! execute scripts, `MULTI` blocks that need intermediate results, and commands whose keys span groups.
 //!
-//! An attempt reads its keys into a dry run, executes there, and commits the changes on the condition that
-//! the keys are unchanged. After a conflict, the next attempt first latches the keys, so that other writers
-//! cannot starve it.
+//! An attempt reads its keys into a scratch map, executes there as a *dry run*, and commits the changes on
+//! the condition that the keys are unchanged. After a conflict, the next attempt first *latches* the keys:
+//! other writes to them wait at their leaders, so that they cannot starve the transaction. Large values are
+//! *staged* before the commit, which copies them to their groups in chunks without changing any key.
+//!
+//! The caller implements one attempt as `OptimisticWork`, and `OptimisticTxn::run` repeats it.
 
 use quorate_api::error::{Error, Result};
 use quorate_primitives::key::Key;
@@ -50,7 +53,8 @@ pub struct OptimisticTxn<'a> {
     pub deadline: Deadline,
     /// The latches of the current attempt, until its commit takes them.
     pub latches: Option<Latches>,
-    /// The namespace epoch at the start of the current attempt. Its dry run has at least these settings.
+    /// The namespace epoch (the version of the namespace settings) at the start of the current attempt. The
+    /// dry run uses these settings or newer ones.
     pub namespace_epoch: u64,
     staged: StagedWrites,
 }

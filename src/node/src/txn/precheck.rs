@@ -1,6 +1,9 @@
-//! Prechecks: a leader reports which requests would make a commit round fail, without writing a log entry.
+//! Prechecks for commit rounds. A *commit round* is one transaction that commits the cross-group writes of
+//! many clients, so one request that a group refuses makes all of them abort. In a *precheck*, each leader
+//! reports which requests it would refuse or delay, without writing a log entry. The coordinator leaves
+//! those out.
 //!
-//! The report may be outdated by the time the round prepares. The round then aborts and is retried, so
+//! The report may be outdated by the time the commit round prepares. It then aborts and is retried, so
 //! correctness does not depend on the report.
 
 use std::time::Duration;
@@ -20,8 +23,9 @@ use crate::rpc::{Declined, Forwarded};
 use crate::writes::admission::check_namespace_quotas;
 
 impl Coordinator {
-    /// Returns for each share why its group would not prepare it on its own now, if there is a reason.
-    /// A locked or latched key is a reason once its holder is older than `blocked_after`.
+    /// Returns for each share (one request's commands in this group) why the group would not prepare it on
+    /// its own now, if there is a reason. A key counts as a reason once one transaction has locked or
+    /// latched it for longer than `blocked_after`.
     pub(super) async fn precheck(
         &self,
         group: GroupId,

@@ -1,5 +1,10 @@
-//! One attempt to commit a transaction in several groups: its prepares, and its abort if a group is
-//! unavailable.
+//! One attempt of the coordinator to commit a transaction in several groups.
+//!
+//! `Prepares` sends each group a prepare with its *share*, the conditions and commands on that group's
+//! keys. It collects the replies as *votes*, and the transaction has committed once all groups have
+//! prepared. If a group is unavailable, it tries to abort in the groups that have prepared, so that their
+//! keys are unlocked. It finally passes the decision to the resolver, which delivers it to the groups in
+//! the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,25 +35,26 @@ use crate::limits::{
 use crate::routing::unknown;
 use crate::writes::DecidedTxn;
 
-/// How the prepares of an attempt treat keys that others hold.
+/// How the prepares of an attempt wait for keys that other transactions have locked or latched.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Locking {
-    /// The number of earlier attempts that have given way. Unless it is 0, the groups are prepared in
-    /// ascending order.
+    /// The number of earlier attempts that were aborted because of a conflict. Unless it is 0, the groups
+    /// are prepared in ascending order, which avoids deadlock.
     pub(super) conflicts: u32,
-    /// The latches that the transaction holds. With latches, no prepare waits.
+    /// The transaction's latches, which make other writes to its keys wait at the leaders. With latches, no
+    /// prepare waits for a key, because that could deadlock.
     pub(super) latch: Option<LatchId>,
-    /// Set for a commit round: how long an ordered prepare may wait. Other transactions wait until their
-    /// deadline.
+    /// Set for a commit round (a transaction that many clients' writes share): how long a prepare may wait
+    /// when the groups are prepared in order. Other transactions wait until their deadline.
     pub(super) round_lock_timeout: Option<Duration>,
 }
 
 /// The prepares that this node has sent, by the outcome of their attempts.
 #[derive(Debug, Default)]
 pub struct PrepareCounts {
-    /// Those that committed.
+    /// The prepares of attempts that committed.
     pub committed: AtomicU64,
-    /// Those that were aborted, or whose outcome is unknown.
+    /// The prepares of attempts that were aborted, or whose outcome is unknown.
     pub aborted: AtomicU64,
 }
 
@@ -215,7 +221,8 @@ impl<'a> Prepares<'a> {
         }
     }
 
-    /// Returns once one of the groups is unavailable. One that is only slow to prepare still serves reads.
+    /// Returns once one of the groups is unavailable. It probes them with reads, which a group that is only
+    /// slow to prepare still serves.
     async fn await_outage(&self, groups: &BTreeSet<GroupId>) -> Failure {
         loop {
             sleep(TXN_PROBE_INTERVAL).await;
@@ -257,14 +264,16 @@ impl<'a> Prepares<'a> {
                 };
             self.coordinator.reader.group_times.learn(group, time_ms);
 
-            // A late reply shows that the cluster is busy, so the holder of a lock needs longer too.
+            // A late reply shows that the cluster is busy, so the holder of a lock needs longer too. Extend
+            // the wait once.
             if std::mem::take(&mut may_extend) {
                 give_up_at += (TXN_WAIT_PER_DELAY * give_up_at.elapsed()).min(TXN_UNORDERED_WAIT_MAX);
             }
 
             return Err(match replies.pop() {
                 Some(Reply::Many(replies)) => return Ok(Replies { time_ms, replies }),
-                // The leader makes a prepare wait only for the locks that it has applied.
+                // The leader makes a prepare wait only for the locks that it has already applied. This
+                // prepare met a lock that was still in the log, so send it again.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < give_up_at => continue,
                 Some(Reply::Rejected(Rejection::Locked | Rejection::Aborted)) => Failure::Conflict(group),
                 Some(Reply::Rejected(Rejection::NotOwner)) => Failure::Moving(group),
@@ -287,11 +296,12 @@ impl<'a> Prepares<'a> {
             remaining
         } else if conflicts == 0 {
             let wait = if round_lock_timeout.is_some() { ROUND_UNORDERED_WAIT } else { TXN_UNORDERED_WAIT };
-            // This wait may be a deadlock, and pauses of a peer inflate the estimate of the round trip.
+            // The parallel prepares may be in a deadlock, so the wait has a fixed limit too: pauses of a
+            // peer inflate the estimate of the round trip.
             remaining.min(self.coordinator.router.with_round_trips(wait)).min(TXN_UNORDERED_WAIT_MAX)
         } else {
-            // Ordered prepares cannot deadlock with each other, but with a script that holds latches and
-            // reads another key.
+            // Ordered prepares cannot deadlock with each other. They can deadlock with a script that holds
+            // latches and reads another key, so this wait is limited too.
             round_lock_timeout.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
         }
     }
@@ -314,7 +324,8 @@ impl<'a> Prepares<'a> {
     }
 }
 
-/// The error names another group if this one has a lock that waits for it.
+/// Returns whether an error says that `group` itself has no leader. The error names another group if a key
+/// in `group` is locked by a transaction that waits for that other group.
 fn is_leaderless(group: GroupId, error: &Error) -> bool {
     error.kind == ErrorKind::NoLeader && error.outcome != Some(Outcome::Unknown) && error.group == Some(group)
 }

@@ -1,7 +1,11 @@
-//! Resolves cross-group transactions: sends the decision to the participants, which then release their locks.
+//! Resolves cross-group transactions: sends the decision to the participants in a `Finish` command, which
+//! releases their locks. After a commit, each participant keeps a *commit record* until all have finished,
+//! and a `Forget` command then deletes the records.
 //!
-//! The coordinator does this after replying to its client. If it fails, the group leaders take over for
-//! transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the failure.
+//! The coordinator does this after replying to its client. If the coordinator fails, the group leaders
+//! resolve the transactions that have been pending for [`TXN_OVERDUE`], or sooner if they notice the
+//! failure. Such a leader queries all participants, and the transaction commits if all of them have
+//! prepared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,13 +30,14 @@ use crate::limits::{
 use crate::routing::Router;
 use crate::writes::{DecidedTxn, Writer};
 
-/// Brings every transaction that has prepared to its end.
+/// Ensures that every prepared transaction is eventually committed or aborted in all its groups.
 pub struct Resolver {
     router: Arc<Router>,
     writer: Arc<Writer>,
     queue: mpsc::Sender<DecidedTxn>,
     receiver: Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
-    /// The commits that all their participants have finished, by the groups that still have their records.
+    /// For each group, the commit records that it can delete, because all participants of those
+    /// transactions have finished.
     finished: Mutex<BTreeMap<GroupId, Vec<TxnId>>>,
     /// The overdue transactions that are being resolved for the groups that this node leads.
     resolving: Mutex<BTreeSet<(GroupId, TxnId)>>,
@@ -85,8 +90,8 @@ impl Resolver {
                 }
                 Ok(()) = health.changed() => overdue_checks.reset_immediately(),
                 _ = activity.resumed().then(|()| overdue_checks.tick()) => {
-                    // A recovery settles the transactions itself, because a participant may have lost its
-                    // records.
+                    // A recovery from a lost quorum decides the transactions itself, because a participant
+                    // may have lost its records.
                     if self.router.storage.pending_recovery().is_some() {
                         continue;
                     }
@@ -97,8 +102,8 @@ impl Resolver {
                     }
                     self.forget_finished();
 
-                    // A coordinator that is alive needs two proposals after the first prepare: another one,
-                    // and the `Finish`.
+                    // Allow for two more round trips. After the first prepare, a coordinator that is alive
+                    // may need one for another prepare, and one for the `Finish`.
                     let age = self.router.with_round_trips(self.router.with_round_trips(age));
                     for group in self.router.storage.data_groups().filter(|group| group.leads()) {
                         self.resolve_overdue(&group, age);
@@ -132,8 +137,8 @@ impl Resolver {
         };
         let failed: BTreeSet<GroupId> =
             join_all(groups.into_iter().map(deliver)).await.into_iter().flatten().collect();
-        // A commit record must outlive every write intent: a participant that found none would abort the
-        // transaction.
+        // The commit records must be kept until every participant has finished. A participant that is still
+        // prepared, and found no record, would abort the transaction.
         let mut finished = self.finished.lock();
         for DecidedTxn { id, commits, groups } in decided {
             if commits && !groups.iter().any(|group| failed.contains(group)) {
@@ -155,8 +160,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the reply to the last command. The commands join no other writes, which may be waiting for
-    /// their keys.
+    /// Sends commands to a group, and returns the reply to the last one. They are not batched with other
+    /// writes, which may be waiting for the keys that these commands unlock.
     async fn send(&self, group: GroupId, commands: &[Command]) -> Option<Reply> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         self.writer.write_entry(group, Batch::new(commands), deadline).await.ok()?.replies.pop()
@@ -169,27 +174,28 @@ impl Resolver {
         Some(response.replies == [Reply::Decided(false)])
     }
 
-    /// Tries to abort a transaction whose request has timed out or was cancelled, in the `groups` to which a
-    /// prepare was sent. A resolver would keep its keys locked until it is overdue, and for as long as any
+    /// Tries to abort a transaction whose request has timed out or was cancelled, in the `groups` to which
+    /// a prepare was sent. Otherwise its keys would stay locked until it is overdue, and for as long as any
     /// participant is unavailable.
     pub(super) async fn abandon(self: Arc<Self>, txn: ActiveTxn, groups: Vec<GroupId>) {
         let deadline = Instant::now() + self.router.with_round_trips(TXN_OVERDUE);
         let aborts = groups.iter().map(|&group| self.abort_once_prepared(txn.id, group, deadline));
         let accepted = join_all(aborts).await;
 
-        // One abort decides the transaction. A group that a resolver has queried refuses an abort, and needs
-        // the decision instead.
+        // One accepted abort decides the transaction. A group that a resolver has queried refuses an
+        // `Abort`, so it needs the decision in a `Finish` instead.
         if accepted.contains(&true) && accepted.contains(&false) {
             self.resolve_later(DecidedTxn { id: txn.id, commits: false, groups });
         }
     }
 
-    /// Repeats an [`Abort`] until the group accepts it, and returns whether it has before the deadline.
+    /// Repeats an [`Abort`] until the group accepts it. Returns whether that happened before the deadline.
     ///
     /// An abort can overtake its prepare, which may be waiting for a lock at the leader. That prepare would
-    /// then lock the keys with no coordinator left. Clients that hedge cancel requests all the time, so a
-    /// busy key would be locked for most of it. A record of each abort would reject the late prepare too, but
-    /// cancelled requests could then use up the records that resolvers depend on.
+    /// then lock the keys with no coordinator left. Clients that send a second copy of a slow request
+    /// cancel requests all the time, so a busy key would be locked most of the time. The group could
+    /// instead record each abort and reject the late prepare, but cancelled requests could then use up the
+    /// records that resolvers depend on.
     async fn abort_once_prepared(&self, id: TxnId, group: GroupId, deadline: Instant) -> bool {
         let mut pause = TXN_ABORT_PAUSE_MIN;
         loop {
@@ -205,7 +211,8 @@ impl Resolver {
         }
     }
 
-    /// Begins to resolve a group's overdue transactions. None waits for the participants of another.
+    /// Begins to resolve a group's overdue transactions. They are resolved concurrently, so that an
+    /// unavailable participant of one does not delay the others.
     fn resolve_overdue(self: &Arc<Self>, replica: &Group, age: Duration) {
         let group = replica.id();
         let before_ms = replica.now_ms().saturating_sub(age.as_millis() as u64);
@@ -250,9 +257,9 @@ impl Resolver {
         self.resolving.lock().remove(&(group, id));
     }
 
-    /// Returns whether a transaction committed, or `None` if that depends on a participant that does not
-    /// respond. A participant that has not prepared aborts it. A commit whose records have been deleted also
-    /// appears as aborted.
+    /// Queries the participants of a transaction, and returns whether it has committed. Returns `None` if
+    /// that depends on a participant that does not respond. A participant that has not prepared aborts the
+    /// transaction. A commit whose records have been deleted also appears as aborted.
     pub async fn fetch_decision(&self, id: TxnId, participants: &[GroupId]) -> Option<bool> {
         mutant!(ReclaimMigratedSlots => if self.gives_slots(id) { return Some(false) });
         // A group is removed only when it has neither prepared transactions nor commit records.
@@ -280,8 +287,9 @@ impl Resolver {
     }
 }
 
-/// Returns the decision that the leader of `group` delivers. Each participant queries an abort separately, so
-/// that none waits for one that is down.
+/// Returns the decision that the leader of `group` delivers. A commit goes to all participants, and an
+/// abort only to `group`. The other participants find out about an abort themselves, so that none has to
+/// wait for a participant that is down.
 fn decision(group: GroupId, id: TxnId, commits: bool, mut groups: Vec<GroupId>) -> DecidedTxn {
     groups.retain(|other| commits && *other != group);
     groups.push(group);

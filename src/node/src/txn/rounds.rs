@@ -2,9 +2,13 @@
 //! (`docs/design/transactions.md`).
 //!
 //! A commit round (in this file, a *round*) commits the waiting requests as one transaction, so that they
-//! share their log entries and cannot conflict with each other. The next round begins after the `Finish` of
-//! the previous one. Correctness depends only on the locks, so if two rounds overlap or two nodes run them,
-//! they are merely slower.
+//! share their log entries and cannot conflict with each other. Normally one node runs the rounds for the
+//! whole cluster. The next round begins after the previous one has released its locks with `Finish`.
+//! Correctness depends only on the locks, so if two rounds overlap or two nodes run them, they are merely
+//! slower.
+//!
+//! One request can make a whole round abort. The next rounds are then *prechecked*: the leaders report
+//! which requests they would refuse or delay, and those are left out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,13 +47,13 @@ pub(super) struct RoundQueue {
 
 #[derive(Debug, Default)]
 struct QueueState {
-    /// By the order of their arrival.
+    /// The requests, in the order of their arrival.
     waiting: BTreeMap<u64, Request>,
     arrivals: u64,
     precheck_until: Option<Instant>,
     /// How long the latest round without a conflict took to commit.
     round_duration: Duration,
-    /// The groups whose requests are returned at once, and the reason.
+    /// The unavailable groups, each with its error. Requests that need one of them fail at once.
     unavailable: BTreeMap<GroupId, Error>,
 }
 
@@ -57,7 +61,8 @@ struct QueueState {
 struct Request {
     number: u64,
     shares: Arc<Shares>,
-    /// After this time it joins no round, so that its client learns in time that it was not applied.
+    /// After this time the request joins no round, so that its client learns in time that it was not
+    /// applied.
     join_by: Instant,
     deadline: Instant,
     /// How long its round waits for keys.
@@ -82,8 +87,9 @@ impl Request {
 }
 
 impl RoundQueue {
-    /// Commits a request in one of this node's rounds. While one of its keys is locked or latched, the
-    /// request leaves the queue, pauses, and joins again.
+    /// Commits a request in one of this node's rounds. `shares` has its commands for each group. While
+    /// another transaction has locked or latched one of its keys, the request leaves the queue, pauses, and
+    /// joins again.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
         let mut lock_timeout = ROUND_LOCK_TIMEOUT;
@@ -161,7 +167,7 @@ impl RoundQueue {
         round
     }
 
-    /// Returns the requests of an aborted round to their places.
+    /// Returns the requests of an aborted round to their original positions in the queue.
     fn put_back(&self, round: Vec<Request>) {
         self.state.lock().waiting.extend(round.into_iter().map(|request| (request.number, request)));
         self.joined.notify_one();
@@ -185,12 +191,13 @@ impl Coordinator {
 
     async fn serve_queue(self: &Arc<Self>) {
         loop {
-            // Ready requests join, and the resolver sends the `Finish` of the previous round.
+            // Yield, so that the requests that are ready can join the queue, and the resolver can send the
+            // `Finish` of the previous round.
             yield_now().await;
             let round = self.queue.take_round();
             if !round.is_empty() {
-                // If all its groups are unavailable, a round cannot even abort. It must not stop the other
-                // groups.
+                // Do not wait for a round indefinitely. If all its groups are unavailable, it cannot even
+                // abort, and it must not block the requests for other groups.
                 let _ = timeout(self.round_overdue(), task::spawn(self.clone().run_round(round))).await;
             } else {
                 self.queue.joined.notified().await;
@@ -198,7 +205,8 @@ impl Coordinator {
         }
     }
 
-    /// Keeps the times of remote groups recent while this node runs the rounds, so that no write has to read
+    /// A transaction needs a recent time of each group before it prepares. While this node runs the rounds,
+    /// this task keeps the times of the groups without a local replica recent, so that no write has to read
     /// one.
     async fn refresh_times(&self) {
         loop {
@@ -259,7 +267,7 @@ impl Coordinator {
         };
 
         if fault == BatchFault::Refused {
-            // A precheck tries each request on its own, without a transaction for each.
+            // A precheck finds the refused requests, without the cost of a separate transaction for each.
             self.queue.precheck_next_rounds();
         } else {
             for request in &mut round {
@@ -311,8 +319,9 @@ impl Coordinator {
             }
         }
 
-        // The query may overtake the `Finish` of the previous round. If the locks of a slow round counted as
-        // lasting, every precheck would find some, and the prechecks would never end.
+        // The precheck may overtake the `Finish` of the previous round, so allow for that round's duration.
+        // If the locks of a slow round counted as blocking, every precheck would find some, and the
+        // prechecks would never end.
         let blocked_after = ROUND_BLOCKED_AFTER + self.queue.state.lock().round_duration;
         let mut queries = Vec::new();
         for (&group, indexes) in &by_group {

@@ -1,4 +1,5 @@
-//! A transaction divided among its groups, and the ways in which an attempt to commit it can end.
+//! A cross-group transaction, divided into one *share* of conditions and commands for each group. This file
+//! also has the ways in which an attempt to commit can fail, and merges the groups' replies.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ pub(super) type AttemptResult = Result<BTreeMap<GroupId, Replies>, Failure>;
 /// Why an attempt has not committed. Nothing was changed, unless it is an error with an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Failure {
-    /// A key was locked or latched by another transaction, or a resolver has aborted this one.
+    /// Another transaction has locked one of the keys, or has latched it to make other writes wait. Or a
+    /// resolver has aborted this transaction.
     Conflict(GroupId),
     /// A group did not own a slot.
     Moving(GroupId),
@@ -32,7 +34,8 @@ pub(super) enum Failure {
     Error(Error),
     /// A forwarded request was not received, or its proposal was refused. It needs new proposal ids.
     Fenced,
-    /// A request exceeds the budget of a commit round in this group.
+    /// A request is too large for a commit round (the transaction that many clients' writes share) in this
+    /// group.
     OverBudget(GroupId),
     /// A group has rejected its share with this reply. A commit round has no conditions, so it never reports
     /// this.
@@ -59,7 +62,8 @@ pub(super) struct GroupShare {
     pub(super) unlocks: Option<TxnId>,
     /// The index of each command in the full transaction.
     pub(super) indexes: Vec<usize>,
-    /// The results that the group stores for the nodes that have delegated their proposals.
+    /// The results that the group stores for other nodes that have forwarded their requests, so that those
+    /// nodes can recover them if a response is lost.
     pub(super) results: Vec<(ProposalTag, DelegatedResult)>,
 }
 
@@ -92,7 +96,8 @@ impl GroupShare {
         Command::Delegated(Delegated { results: self.results.clone(), commit: Box::new(commit) })
     }
 
-    /// Returns whether transferring and applying the share may take much longer than a usual step.
+    /// Returns whether the share is so large that transferring and applying it may take much longer than a
+    /// usual prepare.
     pub(super) fn is_large(&self) -> bool {
         let watched = self.watched.iter().map(|watched| size_of_val(watched) + watched.0.as_bytes().len());
         watched.chain(self.commands.iter().map(Command::total_bytes)).sum::<usize>()

@@ -1,4 +1,6 @@
-//! Stages the large values that a transaction writes, so that its log entries stay small.
+//! *Stages* the large values that a transaction writes: copies them to their groups in chunks, without
+//! changing any key. The transaction's commands then only name the staged values, so its log entries stay
+//! small.
 //!
 //! The values stay staged after a conflict, and the next attempt sends only what has changed.
 
@@ -29,7 +31,7 @@ struct StagedWrite {
 
 impl Drop for StagedWrite {
     fn drop(&mut self) {
-        // This may be the last clone.
+        // This may be the last clone of a large value, so free it off the event loop.
         blocking::free(std::mem::take(&mut self.value));
     }
 }
@@ -60,8 +62,9 @@ impl Writer {
                 Content::Collection(collection) => {
                     Value::from(collection.clone()).stored_bytes() > chunk_bytes()
                 }
-                // Other strings are staged with the whole transaction, whose TTLs cannot be corrected
-                // afterwards.
+                // A large string is staged here only if it has a TTL, so that the TTL can be corrected
+                // below. Other strings are staged later as part of the whole encoded command, which cannot
+                // be changed any more.
                 _ => matches!(set.expiry, Expiry::AfterMs(_)) && set.value.len() > unstaged_bytes_max(),
             };
             if !is_staged {
@@ -101,7 +104,8 @@ impl Writer {
             writes.0.push(StagedWrite { key: set.key.clone(), staged, value });
         }
 
-        // A TTL counts from the commit, so the transfer would lengthen it.
+        // A TTL counts from the commit. Subtract the time of the transfer, which would otherwise lengthen
+        // it.
         for command in commands {
             if let Command::Set(set) = command
                 && chunks > 0

@@ -1,4 +1,6 @@
-//! The outcome that follows from the participants' replies to one attempt.
+//! Decides the outcome of one attempt to commit a cross-group transaction. Each participant's reply to its
+//! prepare is a *vote*. The transaction commits if all have prepared, and aborts if one has refused or was
+//! never sent a prepare. If a reply is missing, the outcome may be unknown.
 
 use std::collections::BTreeMap;
 

@@ -247,11 +247,11 @@ impl Admission {
     }
 
     /// Rejects a command that writes an evictable string larger than the group's share of memory. Eviction
-    /// would remove the other keys of the group, and then the string. Also rejects any string that a node of
-    /// the group lacks the buffers for.
+    /// would remove the other keys of the group, and then the string. Also rejects any string that a node
+    /// of the group lacks the buffers for.
     ///
-    /// The sender checks this, because the first chunk does not tell the leader whether the value is
-    /// evictable.
+    /// The sending node checks this. The leader receives a large value in chunks, and the first chunk does
+    /// not show whether the value is evictable.
     pub(super) fn check_group_share(&self, group: GroupId, command: &Command) -> Result<(), Error> {
         let Some(metadata) = self.router.metadata() else { return Ok(()) };
         let Some(share) = group_quota(&metadata, &self.memory_limits(), group) else { return Ok(()) };

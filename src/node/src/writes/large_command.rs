@@ -1,7 +1,8 @@
-//! Writes a command that is much larger than a chunk as several log entries (`docs/design/large-values.md`).
+//! Writes a command that is too large for one log entry as several entries (`docs/design/large-values.md`).
 //!
-//! The encoded command is staged like a string, which changes no key. One small proposal then executes it, so
-//! it is atomic and exactly-once like any other write.
+//! The encoded command is first *staged*: it is stored in the group chunk by chunk, like a large string,
+//! which changes no key. One small proposal then executes it, so it is atomic and exactly-once like any
+//! other write.
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_group::{Batch, Group};
@@ -27,8 +28,8 @@ pub(crate) fn unstaged_bytes_max() -> usize {
     UNSTAGED_CHUNKS_MAX * chunk_bytes()
 }
 
-/// Returns the batch that `batch` executes if it names a staged command, so that the leader can wait for its
-/// keys.
+/// If `batch` executes a staged command, returns a batch with that command itself, so that the leader can
+/// wait for its keys.
 pub(super) fn staged_batch(replica: &Group, batch: &Batch) -> Option<Batch> {
     let apply = ApplyStaged::first_of(&batch.commands)?;
     let mut staged = batch.clone();
@@ -57,7 +58,8 @@ impl Writer {
         if let Some(command) = &decoded {
             self.admission.check_group_share(group, command)?;
         }
-        // Imports and slot migrations have no keys in this sense. They stage their large values themselves.
+        // Imports and slot migrations have no `Command::key`, and are sent as they are, because they stage
+        // their large values themselves.
         let Some((is_txn_step, runs_when_full)) = decoded
             .filter(|command| command.key().is_some())
             .map(|command| (command.is_txn_step(), command.growth() != Growth::Data || command.allows_oom()))
@@ -81,7 +83,8 @@ impl Writer {
             Err(error) => return Err(error),
         };
 
-        // An `async` write has no proposal id, so a leader change would make its outcome unknown.
+        // The final entry is never `async`. An `async` write has no proposal id, so a leader change would
+        // make its outcome unknown.
         let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
             .with_lock_timeout(batch.lock_timeout)

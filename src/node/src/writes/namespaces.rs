@@ -1,5 +1,8 @@
-//! Sends a write with this node's view of its namespaces, and again if its group has another view
-//! (`docs/design/metadata.md`).
+//! Ensures that a write uses the current settings of its namespaces (`docs/design/metadata.md`).
+//!
+//! A write carries the *epoch* of each namespace's last change, according to this node's metadata. The
+//! leader refuses the write if its group has a different epoch. The node then waits until the side that
+//! lags has caught up, and sends the write again.
 
 use quorate_api::error::Result;
 use quorate_config::namespace::ReplicationMode;

@@ -1,8 +1,10 @@
-//! Exactly-once writes across leader changes (`docs/design/exactly-once.md`).
+//! Sends a batch of writes to its group's leader, exactly once even across leader changes
+//! (`docs/design/exactly-once.md`).
 //!
-//! Each attempt to execute a batch gets a proposal id. If its outcome is unknown, the node queries the same
-//! group, which either returns the stored replies or promises never to apply that attempt. Only then is the
-//! batch sent again.
+//! Each attempt to execute a batch is a *proposal* with a unique id. The group stores the proposal's
+//! replies under that id until a later proposal acknowledges them. The id and these acknowledgements form
+//! the proposal's *tag*. If a proposal's outcome is unknown, the node queries the same group, which either
+//! returns the stored replies or promises never to apply that proposal. Only then is the batch sent again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -188,8 +190,8 @@ impl Writer {
             }
         };
 
-        // Unlike a new request, this one also waits for a group that is down: its client could not safely
-        // retry.
+        // Unlike a new request, a recovery also waits for a group that is down, because its client could
+        // not safely retry the write.
         let response = loop {
             match self.router.until_done(group, deadline, attempt).await {
                 Err(error)
@@ -287,7 +289,8 @@ impl Writer {
             Box::pin(storage.await_disk(batch.commands.len(), wait_deadline(deadline))).await;
         }
         self.admission.admit_write(&replica, &batch)?;
-        // A leader that has lost its quorum commits nothing, so the outcome would be unknown.
+        // A leader that has lost its quorum commits nothing. Refuse the batch now, because its outcome
+        // would be unknown once it is proposed.
         if replica.is_proposing() && replica.status().leader().is_none() {
             return Err(Declined::NotLeader(None));
         }
@@ -297,7 +300,8 @@ impl Writer {
         check_namespace_quotas(&replica, executed)?;
         self.router.check_write_locks(&replica, executed)?;
 
-        // Wait until other requests have released the keys. A transaction waits only for its lock timeout.
+        // Wait until other requests have released their locks and latches (claims in this leader's memory)
+        // on the keys. A transaction waits only for its lock timeout.
         let waiting = replica.latches().await_keys(executed);
         let wait_until = wait_deadline(deadline);
         let give_up_at = batch.lock_timeout.and_then(|lock_timeout| Instant::now().checked_add(lock_timeout));
@@ -311,7 +315,8 @@ impl Writer {
             Ok(Err(Contended::WouldDeadlock)) => return locked(),
             Err(_) if give_up_at.is_some() => return locked(),
             Ok(Err(Contended::QueueFull)) => return Err(Declined::Error(queue_full(group))),
-            // The sender of a joined batch resends its writes separately.
+            // `Joined` means that the batch combines several requests, of which some may not need to wait.
+            // Its sender then resends them separately.
             Ok(Err(Contended::Joined)) | Err(_) => {
                 self.router.check_write_locks(&replica, executed)?;
                 return Err(Declined::Error(contention_timeout().group(group)));

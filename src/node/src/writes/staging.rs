@@ -1,5 +1,5 @@
-//! Sends a large value to a group in chunks, so that one small command can write it
-//! (`docs/design/large-values.md`).
+//! *Stages* a large value: sends it to a group in chunks, one log entry each, so that one small command can
+//! then write it (`docs/design/large-values.md`). A staged value is replicated, but belongs to no key yet.
 //!
 //! Staging changes no key, so every error is `not_applied`.
 
@@ -96,7 +96,8 @@ impl Writer {
         }
     }
 
-    /// Returns the start of a value of `bytes` that a client sends in chunks.
+    /// Returns the header for the first chunk of a value of `bytes` bytes that a client sends in chunks. It
+    /// includes the namespace's quota.
     pub(crate) fn imported_start(&self, namespace: NamespaceId, bytes: u64) -> StageStart {
         let quota =
             self.router.metadata().and_then(|metadata| metadata.settings.get(&namespace)?.memory_max_bytes);
@@ -131,8 +132,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how many of the chunks the group has accepted, which is at least one. It ignores those that
-    /// overtake an earlier one, as they may after a leader change.
+    /// Sends some chunks concurrently, and returns how many of them the group has accepted, which is at
+    /// least one. The group ignores a chunk that overtakes an earlier one, which can happen after a leader
+    /// change.
     async fn stage_window(&self, staged: &Staged, window: &[Bytes], deadline: Instant) -> Result<usize> {
         let group = staged.group;
         let mut writes = Vec::new();

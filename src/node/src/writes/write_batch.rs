@@ -52,8 +52,9 @@ enum Class {
     Ordinary,
     /// Writes that may be acknowledged before they are applied. They have no proposal id.
     Async,
-    /// The steps of cross-group transactions. They are kept apart because they conflict more often than other
-    /// writes, and a batch that would wait for a key must be split and sent again.
+    /// The commands of the cross-group commit protocol, such as prepares. They are kept apart because they
+    /// conflict more often than other writes, and a batch that would wait for a key must be split and sent
+    /// again.
     TxnStep,
 }
 
@@ -69,8 +70,8 @@ struct BatchResult {
 impl Class {
     /// Returns `None` for a request that is sent alone.
     fn of(request: &Batch) -> Option<Self> {
-        // The leader looks for a staged command, and for the declared size of a large value, only in the
-        // first command.
+        // These requests must be the first of their batch. The leader looks only at the first command to
+        // find a large command that was sent in chunks (staged), or the declared size of a large value.
         let is_staged = Stage::declared_bytes(&request.commands).is_some()
             || ApplyStaged::first_of(&request.commands).is_some();
         if is_staged
@@ -117,7 +118,7 @@ impl OpenWrites {
 
 /// Executes writes within one group.
 pub struct Writer {
-    /// For the tasks that execute batches.
+    /// A reference to this writer, for the tasks that execute batches.
     this: Weak<Self>,
     pub(crate) router: Arc<Router>,
     /// The checks that precede a proposal.
@@ -126,7 +127,7 @@ pub struct Writer {
     /// Counts the requests for all groups, so that their batches close at the same time and share a sync.
     arrivals: AtomicU64,
     pub(crate) proposals: Proposals,
-    /// Receives the staged values that are no longer needed.
+    /// The queue to the resolver, which removes the chunks of large values that are no longer needed.
     pub(super) resolver: mpsc::Sender<DecidedTxn>,
 }
 
@@ -244,7 +245,8 @@ impl Writer {
         let newest_epoch = batch.namespaces.as_slice().iter().map(|(_, changed_at)| *changed_at).max();
         let replies = self.propose_local(group, batch, deadline).await?;
         if mismatch_of(&replies).is_some() {
-            // If the group lags, this node updates it once its own metadata has the change.
+            // The group may lag behind the sender. Make this node fetch the newer metadata, with which it
+            // then updates the group.
             self.router.metadata.report_epoch(newest_epoch.unwrap_or(0));
         }
         Ok(replies)

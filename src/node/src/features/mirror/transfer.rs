@@ -1,13 +1,15 @@
-//! Mirrors the value of one key in parts, so that it may have any size.
+//! Mirrors the value of one key to another cluster in several *parts*, so that it may have any size.
 //!
 //! ```text
 //! part    PART_FORMAT u8, transfer id, sequence, size of the value, state without the value,
 //!         (length, chunk) …
 //! ```
 //!
-//! The source's leader keeps a copy-on-write clone of the value, and encodes one part for each request. The
-//! destination stages the chunks in the key's group, so any of its nodes can take the next part. The last
-//! part merges the state as usual, which makes the value visible unless a newer state has arrived meanwhile.
+//! The leader of the key's group in the source cluster keeps a *frozen view*, a copy-on-write clone of the
+//! value, and encodes one part for each request. The destination *stages* the chunks: it stores them in the
+//! key's group, where they belong to no key yet. Any of its nodes can therefore take the next part. The
+//! last part merges the state as usual, which makes the value visible unless a newer state has arrived
+//! meanwhile.
 
 use std::sync::Arc;
 
@@ -47,7 +49,7 @@ pub fn is_mirrored_part(bytes: &[u8]) -> bool {
     bytes.first() == Some(&PART_FORMAT)
 }
 
-/// The key that a transfer sends.
+/// The request that starts a transfer at the leader of the key's group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct TransferStart {
     id: TxnId,
@@ -176,7 +178,7 @@ impl PartAssembler {
 }
 
 impl Requests {
-    /// Takes the view of a transfer, and returns its first part.
+    /// Creates the frozen view from which a transfer reads, and returns the first part.
     pub(crate) async fn start_transfer(&self, view_id: u64, start: TransferStart) -> Forwarded<Bytes> {
         let deadline = Instant::now() + REQUEST_TIMEOUT_DEFAULT;
         let query = GroupQuery::Keys(vec![(start.key.clone(), ValuePart::Metadata)]);
@@ -214,8 +216,8 @@ impl Requests {
     }
 
     /// Returns the key's state in the local map, which is at least as new as an earlier read at group time
-    /// `time_ms`. A query would not do, because its result ends after a large value and so would lack the
-    /// stamp.
+    /// `time_ms`. An ordinary query cannot be used: its result ends after a large value, and so would lack
+    /// the stamp that stores the state's rank.
     fn applied_state(&self, start: &TransferStart, time_ms: u64) -> Result<MirroredState> {
         let group = start.group;
         let moved = || Error::of_read(ErrorKind::Moving, "the key's slot has moved; try again").group(group);
@@ -338,7 +340,8 @@ impl Mirror<'_> {
     ) -> Result<MergeCounts> {
         let ReceivedPart { id, sequence, value_bytes, key, state, chunks } =
             ReceivedPart::read(Decoder::new(part)).map_err(malformed)?;
-        // Two clusters that mirror each other must not send every value back in full.
+        // If the state does not outrank the local one, its value is not needed. Otherwise two clusters that
+        // mirror each other would send every value back in full.
         if sequence == 0 && !self.would_take(namespace, from, &key, &state, deadline).await? {
             return self.merge(namespace, from, vec![(key, state)], deadline).await;
         }

@@ -51,8 +51,8 @@ pub enum LoadedKey {
 }
 
 impl LoadedKey {
-    /// Puts an uncached value into a read that missed. The entry has version 0 and no time left, so clients
-    /// do not cache it either.
+    /// If the origin's value was not cached and the read has missed, puts that value into the read's
+    /// result. The entry has version 0 and no time left, so clients do not cache it either.
     pub fn complete(&self, found: &mut ReadOk) {
         if let (Self::Uncached(value, content) | Self::Bypassed(Some((value, content))), None) =
             (self, &found.entry)
@@ -241,8 +241,9 @@ impl ReadThrough<'_> {
                 .await?;
             match lease {
                 FillLease::Granted(token) => {
-                    // The lease is a write, so this node now has the group's settings. They may name another
-                    // origin than before, or none.
+                    // Acquiring the lease was a write, which a group accepts only with its current
+                    // namespace settings. This node's settings are therefore current now, and may name
+                    // another origin than before, or none.
                     let Some(settings) = self.loader_of(key.namespace()) else {
                         let _ = self.node.fill_leases().renew(key, token, Duration::ZERO, deadline).await;
                         return Ok(LoadedKey::Unchanged);
@@ -323,8 +324,8 @@ impl ReadThrough<'_> {
         };
 
         if !matches!(written, Ok(WriteOk { reply: Reply::Written(_), .. })) {
-            // A value that does not fit leaves its lease in place. The reader need not wait for an
-            // unavailable group again.
+            // The write may have left the lease in place, for example if the value does not fit. Release it
+            // in the background, so that the reader does not wait for an unavailable group again.
             let node = self.node.clone();
             let key = key.clone();
             let deadline = Instant::now() + LOAD_WRITE_WITHIN;

@@ -37,14 +37,15 @@ pub(crate) struct Broadcasts {
     /// subscribers.
     backlog_bytes_max: usize,
     outboxes: Mutex<BTreeMap<NodeId, Outbox>>,
-    /// For each peer, its stream and the number of the next message to deliver.
+    /// For each peer, the id of its outbox (`Outbox::stream`) and the number of the next message to
+    /// deliver.
     expected: Mutex<BTreeMap<NodeId, (u64, u64)>>,
 }
 
 /// The messages that one peer has not acknowledged.
 #[derive(Debug, Default)]
 struct Outbox {
-    /// A random ID, which distinguishes these numbers from those before a restart.
+    /// A random id, which distinguishes this outbox's message numbers from those before a restart.
     stream: u64,
     /// The number of the first of `messages`.
     first: u64,
@@ -81,8 +82,8 @@ impl Outbox {
         Self { stream: random::bits64(), ..Self::default() }
     }
 
-    /// Queues a message. Messages whose publishers still wait are never dropped, because they are the
-    /// backpressure.
+    /// Queues a message, and drops the oldest ones while the outbox exceeds `bytes_max`. A message whose
+    /// publisher still waits is never dropped, because that wait already slows the publisher down.
     fn push(&mut self, body: Bytes, bytes_max: usize) -> oneshot::Receiver<Bytes> {
         while self.bytes > bytes_max
             && self.messages.front().is_some_and(|oldest| oldest.response_tx.is_closed())

@@ -1,5 +1,8 @@
 //! The node's interface to its RESP server, for Redis commands and messages that do not arrive over a RESP
-//! connection.
+//! connection: commands over HTTP, and the scripts, Pub/Sub messages and queries of other nodes.
+//!
+//! The RESP server is in a crate above this one. It implements `RedisCommands` and registers with the
+//! `RespBridge`, through which it also reaches the RESP servers of other nodes.
 
 mod broadcast;
 mod script_frames;
@@ -73,9 +76,9 @@ pub struct KeyEventBatch {
     pub group: GroupId,
     /// The position of the notification before these. A node that has not received it has missed some.
     pub previous: KeyEventPosition,
-    /// Whether no node has received that notification.
+    /// Whether the notification at `previous` was lost, so that no node has received it.
     pub is_after_loss: bool,
-    /// The notifications. Only subscribers that may read its key receive one.
+    /// The notifications. A subscriber receives a notification only if it may read its key.
     pub events: Vec<KeyNotification>,
 }
 
@@ -85,12 +88,12 @@ pub trait RedisCommands: Send + Sync {
     /// aborted transaction.
     fn run_json(&self, commands: JsonCommands) -> BoxFuture<'static, Vec<serde_json::Value>>;
 
-    /// Returns an error reply if some of the commands would succeed without their effect, because that needs
-    /// a lasting connection.
+    /// Returns an error reply if any of the commands needs a lasting connection. Over HTTP, such a command
+    /// would succeed without having its effect.
     fn refusal(&self, commands: &JsonCommands) -> Option<String>;
 
-    /// Returns the error of the cluster that an error reply reports, or `None` if the command itself is at
-    /// fault.
+    /// If an error reply reports a failure of the cluster, returns that failure. Returns `None` if the
+    /// command itself is at fault.
     fn error_of(&self, reply: &str) -> Option<quorate_api::error::Error>;
 
     /// Runs a script forwarded by another node.
@@ -143,7 +146,8 @@ impl RespBridge {
         self.broadcasts.receive(from, batch, self.redis().as_deref())
     }
 
-    /// Runs a peer's frame of scripts. Without a RESP server the call fails, and the peer recovers them.
+    /// Runs the scripts that a peer has forwarded in one message. Without a RESP server the call fails, and
+    /// the peer finds out from the scripts' groups whether they have run.
     pub(crate) fn serve_scripts(&self, messages: Vec<Bytes>, responder: Responder) {
         let Some(redis) = self.redis() else { return };
         let scripts = messages.into_iter().map(|message| redis.run_script(message)).collect();

@@ -1,7 +1,8 @@
-//! Sends the concurrent scripts for one leader in one frame (`docs/design/scripting.md`).
+//! Forwards Lua scripts to the leader of their keys. Concurrent scripts for the same leader share one RPC,
+//! called a *frame* (`docs/design/scripting.md`). This file has both the sending and the receiving side.
 //!
-//! The scripts of a frame are independent, and each has its own response. A response that is late or large is
-//! *deferred*: the leader returns a ticket in its place, with which the sender requests it separately.
+//! The scripts of a frame are independent, and each has its own response. A response that is late or large
+//! is *deferred*: the leader returns a ticket in its place, with which the sender requests it separately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ enum ScriptResponse {
 
 type FrameResult = Result<Vec<ScriptResponse>, CallError>;
 
-/// Both ends of the frames of scripts at one node.
+/// Sends this node's scripts in frames, and serves the frames of other nodes.
 pub(crate) struct ScriptFrames {
     router: Arc<Router>,
     frames: Batches<OpenFrame, FrameResult>,
@@ -196,7 +197,8 @@ impl ScriptFrames {
         (ticket, response_tx)
     }
 
-    /// Discards the deferred ones among these responses later, because their sender may have failed.
+    /// Schedules the removal of the deferred responses among `responses`, because their sender may fail
+    /// before it requests them.
     fn expire_deferred(self: Arc<Self>, responses: &[ScriptResponse]) {
         let mut tickets = Vec::new();
         for response in responses {
@@ -219,7 +221,7 @@ impl ScriptFrames {
     }
 
     /// Sends a deferred response once its script has ended. For an unknown ticket the call fails, and the
-    /// sender recovers the script.
+    /// sender finds out from the script's group whether it has run.
     pub(crate) fn serve_deferred(&self, ticket: Ticket, responder: Responder) {
         let Some(response_rx) = self.deferred.lock().remove(&ticket) else { return };
         task::spawn(async move {

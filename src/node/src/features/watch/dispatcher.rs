@@ -1,7 +1,10 @@
-//! Watch dispatchers. Each follows one feed and puts its changes into the inboxes of the matching watchers,
-//! so that many watchers cost little more than one.
+//! Watch dispatchers. Each follows one *feed*, the stream of the changes of one group or of all groups. It
+//! puts each change into the *inboxes* (queues) of the matching watchers, so that many watchers cost little
+//! more than one.
 //!
-//! A dispatcher reads the local replicas, and confirms with the leaders once a second that they are current.
+//! A dispatcher reads the local replicas, which may lag. At least once a second it reads linearizably
+//! instead. That *confirms* that no change before that moment is missing, which watchers report in their
+//! progress events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
@@ -116,7 +119,7 @@ impl Inbox {
     }
 }
 
-/// The dispatchers of a node. One without watchers is idle.
+/// The dispatchers of a node. A dispatcher without watchers is idle.
 #[derive(Debug, Default)]
 pub(super) struct Dispatchers {
     all: Mutex<BTreeMap<FeedScope, Arc<WatchDispatcher>>>,
@@ -209,7 +212,8 @@ impl DispatcherState {
         self.one.values().chain(self.prefixes.values()).flatten().filter_map(Weak::upgrade)
     }
 
-    /// Closes the inboxes of the single keys in these slots, whose changes continue in another feed.
+    /// Closes the inboxes of watchers whose single key is in these slots. The slots have migrated, so the
+    /// watchers must catch up from the feeds of other groups.
     fn close_slots(&self, slots: Option<&SlotSet>) {
         let Some((slots, position)) = slots.zip(self.position.as_ref()) else { return };
         for inbox in self.all().filter(|inbox| inbox.keys.slot().is_some_and(|slot| slots.contains(slot))) {
@@ -358,7 +362,8 @@ impl Watches {
         let replicas = &self.requests.router.storage.replicas;
         let mut confirmed_at = Instant::now();
         let mut feed = Feed::open(&self.requests, scope, confirmed_at + REQUEST_TIMEOUT_DEFAULT).await?;
-        // The feed of one group may start earlier, but its watchers catch up to a later moment than this.
+        // The feed of one group may start at a position before `confirmed_at`. That is harmless, because
+        // each of its watchers first catches up to a later moment.
         dispatcher.begin(feed.position(), confirmed_at);
 
         let mut confirms_next = None;

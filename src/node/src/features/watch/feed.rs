@@ -1,4 +1,6 @@
-//! The feeds that dispatchers follow: the merged changes of all groups, or the changes of one group.
+//! The feeds that watch dispatchers follow. A feed is read page by page, and has either the merged changes
+//! of all groups or the changes of one group. The pages of a single group's feed also report migrated
+//! slots, because the watchers of those slots must continue in another feed.
 
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;
@@ -38,9 +40,10 @@ pub(super) struct FeedPage {
     pub(super) end: FeedPosition,
     /// Whether the read may have stopped before the end of a log.
     pub(super) has_more: bool,
-    /// The slots that have entered the feed within this page. It lacks their earlier changes.
+    /// The slots that have migrated to the group within this page. The feed lacks their earlier changes.
     pub(super) arrived: Option<SlotSet>,
-    /// The slots whose later changes the feed lacks, if they differ from those at the previous page.
+    /// The slots that the group does not own, so that the feed lacks their later changes. `None` unless the
+    /// group's slots have changed since the previous page.
     pub(super) absent: Option<SlotSet>,
 }
 
@@ -54,7 +57,7 @@ pub(super) struct GroupFeed {
     group: GroupId,
     cursor: WatchCursor,
     revision: Revision,
-    /// The highest slot epoch that a page has reported.
+    /// The highest slot epoch (the version of the group's set of slots) that a page has reported.
     epoch: u64,
 }
 
@@ -99,8 +102,9 @@ impl Feed {
 }
 
 impl GroupFeed {
-    /// Starts at the position of any replica. A linearizable read would wait for the undecided transactions
-    /// on all keys, and thus for other groups. Each watcher makes such a read of its own key instead.
+    /// Starts at the position of any replica, which may be stale. A linearizable read would wait for the
+    /// undecided transactions on all keys, and thus for other groups. Each watcher makes a linearizable
+    /// read of only its own key instead.
     async fn open(requests: &Requests, group: GroupId, deadline: Instant) -> Result<Self> {
         let mut cursor = WatchCursor::new(&requests.router.require_metadata()?.cluster_id);
         let request = ChangesAfter::new(None, ALL_KEYS);

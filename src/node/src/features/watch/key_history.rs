@@ -1,7 +1,8 @@
-//! Reads the past changes of one key, from only those groups that have owned it since a cursor.
+//! Reads the past changes of one key, so that a watcher of that key can catch up from its cursor. It reads
+//! only the groups that have owned the key since then.
 //!
-//! The feed of a migration's destination names the source. These records lead from the key's present owner
-//! back to its owner at the cursor.
+//! When slots migrate, the destination's change feed records the source group. These records lead from the
+//! key's present owner back to its owner at the cursor.
 
 use quorate_api::error::Result;
 use quorate_config::read_consistency::Consistency;

@@ -24,8 +24,8 @@ use crate::metadata::ClusterMetadata;
 use crate::requests::Requests;
 use crate::{ChannelMessage, KeyEventBatch, KeyEventPosition, KeyNotification, RedisCommands};
 
-/// The number of the last notification of a log entry, so that a follower knows it without building the
-/// others.
+/// The number that the last notification of each log entry gets. A follower thus knows that notification's
+/// position without building and counting the entry's notifications.
 const LAST: u32 = u32::MAX;
 
 /// The events of one group that this node has not published.
@@ -155,7 +155,8 @@ impl Publisher<'_> {
     async fn send(&self, batch: &mut KeyEventBatch) {
         let previous = batch.events.last().map_or(batch.previous, |last| last.position);
         let next = KeyEventBatch { group: batch.group, previous, ..KeyEventBatch::default() };
-        // A burst waits here, where it is stored once, instead of overflowing the subscribers' queues.
+        // While a subscriber has a backlog, pause. A burst of events then waits here, where it is stored
+        // once, instead of overflowing the queue of each subscriber.
         while self.subscribers.publish_key_events(std::mem::replace(batch, next.clone())).await
             && Instant::now() < self.pause_until
             && !self.feed.is_filling()

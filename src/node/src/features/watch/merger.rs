@@ -1,8 +1,8 @@
-//! Merges the change feeds of all groups, keeping each key's changes in order.
+//! Merges the change feeds of all groups for watches, keeping each key's changes in order.
 //!
 //! Each group's log is ordered, and a key belongs to one group at a time. When slots migrate, the
-//! destination's log records the source's final revision. Later changes of the destination are delayed until
-//! the source's changes have been read up to that revision.
+//! destination's log records the source's final *revision*, a position in the source's history. Later
+//! changes of the destination are delayed until the source's changes have been read up to that revision.
 //!
 //! The list of groups comes from the local metadata, which may be old. Each read therefore checks that the
 //! groups own all slots.

@@ -1,10 +1,12 @@
-//! Watches: delivers each change exactly once, in order per key, even when a watcher resumes on another node.
+//! Watches: delivers each change exactly once, in order per key, even when a watcher resumes on another
+//! node.
 //!
 //! - Each replica buffers its recent changes.
-//! - Each node runs dispatchers, which follow those buffers: one for all groups, and one for each group in
-//!   which single keys are watched.
-//! - Each watcher first reads the changes that it missed, and then consumes the inbox that the dispatcher
-//!   fills.
+//! - Each node runs *dispatchers*, which follow those buffers: one for all groups, and one for each group
+//!   in which single keys are watched. A dispatcher puts each change into the *inbox* (queue) of every
+//!   matching watcher.
+//! - Each watcher has a *cursor*, its position in every group's changes. It first reads the changes between
+//!   its cursor and the start of its inbox from the groups, and then consumes the inbox.
 
 mod cursor;
 mod dispatcher;
@@ -437,8 +439,8 @@ impl Watcher {
         let requests = &self.requests;
         let cursor = self.cursor.get_or_insert_default();
         if matches!(history, History::AllGroups(_)) {
-            // A removed group cannot be read. If its changes are needed, the log of the group that took its
-            // slots reveals that.
+            // A removed group cannot be read, so do not wait for it. If some of its changes are still
+            // needed, the merger notices that in the changes of the group that took its slots.
             start.retain(|group| !requests.router.is_removed(group));
         }
 
@@ -468,7 +470,9 @@ impl Watcher {
                 self.next_cursor = Some(next);
             }
             Ok(None) => {
-                // This node may lag behind the cursor in other groups, whose changes must not be repeated.
+                // Some changes have been compacted, so skip to the start of the inbox and report a reset.
+                // The cursor only moves forward: in other groups it may be ahead of this node, and their
+                // changes must not be repeated.
                 cursor.retain(|group| !requests.router.is_removed(group));
                 cursor.advance_all(start);
                 self.has_missed = true;

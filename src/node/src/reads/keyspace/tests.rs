@@ -58,7 +58,7 @@ fn maps(metadata: &ClusterMetadata, keys: &[Key]) -> BTreeMap<GroupId, TtlMap> {
     (1..=GROUPS).map(map).collect()
 }
 
-/// Simulates one scan round across the groups.
+/// Reads one page of a scan across the groups.
 fn page(
     metadata: &ClusterMetadata,
     maps: &BTreeMap<GroupId, TtlMap>,
