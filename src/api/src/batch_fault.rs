@@ -1,15 +1,19 @@
 //! How the error of a batch becomes the results of the independent requests in it.
+//!
+//! The server executes unrelated requests in one batch for speed, but no request may fail because of
+//! another. So if a batch was certainly not applied, its requests are retried in smaller batches.
 
 use crate::error::{Error, Outcome};
 
 /// Why a batch of independent requests has failed as a whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchFault {
-    /// It may have been applied.
+    /// The batch may have been applied.
     Unknown,
-    /// It was not applied, for a reason that may concern only one request, such as a quota or a locked key.
+    /// The batch was not applied, for a reason that may concern only one request, such as a quota or a
+    /// locked key.
     Refused,
-    /// It was not applied, because the requests together exceed a budget.
+    /// The batch was not applied, because the sum of its requests exceeds a budget.
     OverBudget,
 }
 
@@ -20,11 +24,11 @@ impl BatchFault {
     }
 }
 
-/// The rule by which no request fails because of another. Returns how many of the `count` requests of a
-/// failed batch are tried together next, or `None` if the failure is the result of each.
+/// Returns how many of the `count` requests of a failed batch to retry in one batch, or `None` if the
+/// failure is the final result of each request.
 ///
-/// Halving finds a size that fits. It would repeat the cause of a refusal, which may be a timeout, at every
-/// level.
+/// A batch that is over budget is halved, until it fits. A refused batch is retried one request at a time
+/// instead, because halving would repeat the cause of the refusal, which may be a timeout, at every level.
 pub fn retry_size(count: usize, fault: BatchFault) -> Option<usize> {
     match fault {
         BatchFault::Refused if count > 1 => Some(1),

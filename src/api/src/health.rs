@@ -1,7 +1,8 @@
-//! The health model, which `status`, `doctor`, the console, the metrics and the alerts share. Pure.
+//! The health model, which `status`, `doctor`, the console, the metrics and the alerts share. It computes
+//! the health of a group and of the cluster from their status reports, and does no I/O.
 //!
-//! A voter counts only if it is caught up: it responds, and has every entry that was applied two seconds ago.
-//! A voter that is further behind does not keep its group writable when another one fails
+//! A voter counts only if it is caught up: it responds, and has every entry that was applied two seconds
+//! ago. A voter that is further behind does not keep its group writable when another one fails
 //! (`docs/design/placement.md`).
 
 use std::collections::BTreeMap;
@@ -49,7 +50,7 @@ pub struct FailureTolerance {
 }
 
 impl FailureTolerance {
-    /// Returns the tolerance of something that needs all these parts.
+    /// Returns the tolerance of a system that needs all of these parts, which is that of its weakest part.
     pub fn of_all(parts: impl IntoIterator<Item = Self>) -> Self {
         let least = |one: Self, other: Self| Self {
             nodes: one.nodes.min(other.nodes),
@@ -103,7 +104,8 @@ pub struct GroupHealth {
 }
 
 impl GroupHealth {
-    /// Judges a group by its leader's view. It should have at least `replication_factor` voters.
+    /// Computes the health of a group from its leader's view. A group with fewer than `replication_factor`
+    /// caught-up voters is degraded.
     pub fn of<'a>(view: &GroupView, replication_factor: usize, zone_of: impl Fn(NodeId) -> &'a str) -> Self {
         let voters = &view.summary.voters;
         let is_caught_up =

@@ -1,6 +1,9 @@
-//! Idempotent writes: a client may send any number of copies of a request with the same idempotency key, and
-//! it is executed at most once (`docs/design/idempotency.md`). Both protocols convert their requests and
-//! replies here.
+//! Idempotent writes: a client may send any number of copies of a request with the same idempotency key,
+//! and it is executed at most once (`docs/design/idempotency.md`).
+//!
+//! The group stores the result of the first copy in an *idempotency record*, and returns it to the later
+//! copies. The HTTP and Redis front ends both call `IdempotencyKey::wrap` to turn a command into an
+//! idempotent one, and `ReplyShape::unwrap` to convert the reply back.
 
 use bytes::Bytes;
 use quorate_primitives::GroupId;
@@ -23,8 +26,9 @@ pub struct IdempotencyKey {
     pub name: Vec<u8>,
     /// The cluster time at which the request stops being valid, in ms, if the client has stated one.
     pub valid_until_ms: Option<u64>,
-    /// The arguments as the client sent them, if a retry may yield another command: with a new seed,
-    /// timestamp or TTL. They then identify the request instead of the command.
+    /// The arguments as the client sent them. They are set if a retry of the same arguments may be
+    /// converted to a different command, with a new seed, timestamp or TTL. The arguments then identify the
+    /// request instead of the command.
     pub arguments: Option<Vec<Bytes>>,
     /// Set if this copy must not be executed, for example because of a rate limit. It gets the stored result
     /// if there is one, and otherwise this error.
@@ -47,15 +51,17 @@ pub enum ReplyShape {
 pub struct Unwrapped {
     /// The reply to the command itself.
     pub reply: Reply,
-    /// If the reply is stored, the group and the group time (ms) that belong to it.
+    /// If the reply is stored in an idempotency record: the group that executed the command, and the group
+    /// time (ms) at which it did.
     pub stored_at: Option<(GroupId, u64)>,
 }
 
 impl IdempotencyKey {
-    /// Returns the command that executes `command` at most once, and only while `fence` is current.
-    /// `position` is the command's index if it is part of a batch.
+    /// Returns the command that executes `command` at most once, and only while the fencing token `fence`
+    /// is current. `position` is the command's index if it is part of a batch.
     ///
-    /// The node must still fill in its [terms](IdempotentRequest) for the record.
+    /// The node must still fill in the record's TTL, memory budget and group in the
+    /// [request](IdempotentRequest).
     ///
     /// # Errors
     /// If the command has no key.
@@ -95,7 +101,8 @@ impl IdempotencyKey {
     /// Returns the key of the record, for a request whose first key is `first`. Each write of a batch has its
     /// own record, whose key depends on its `position`.
     pub fn record_key(&self, first: &Key, position: Option<usize>) -> Key {
-        // Tokens whose numbers collide have one share in common. Owner 0 stands for a cluster without tokens.
+        // Each owner has its own share of the memory budget for records. Users whose ids map to the same
+        // owner have one share in common. Owner 0 stands for a cluster without tokens.
         let owner = match self.caller {
             0 => 0,
             caller => 1 + (caller % u64::from(IDEMPOTENCY_RECORDS - 1)) as u16,
@@ -122,7 +129,7 @@ impl IdempotencyKey {
         put_value(&mut encoded, &(&branch.compared, branch.then.len()));
         for command in branch.then.iter().chain(&branch.otherwise) {
             match command {
-                // The limit is a setting of the node.
+                // Omit the length limit. It is a setting of the node, so it could differ between copies.
                 Command::Append(append) => {
                     Command::Append(Append { len_max: 0, ..append.clone() }).put(&mut encoded);
                 }

@@ -1,4 +1,5 @@
-//! What the server's layers, both front ends and the tools exchange: errors, and the types of the API.
+//! The errors and API types that the server's layers, its two front ends (HTTP and Redis) and the tools
+//! exchange.
 //!
 //! | Module | Provides |
 //! |---|---|

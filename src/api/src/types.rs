@@ -63,7 +63,7 @@ impl ClusterView {
         links.filter(|(_, link)| is_up(link.to)).collect()
     }
 
-    /// Returns the groups that have a working leader which their voter on `node` does not reach.
+    /// Returns the groups that have a working leader, and a voter on `node` that cannot reach this leader.
     pub fn leaders_missed_by(&self, node: &NodeView) -> Vec<GroupId> {
         let led =
             self.groups.iter().filter(|group| group.leader.is_some() && group.voters.contains(&node.id));

@@ -44,7 +44,7 @@ impl Group {
                 ..IdempotencyKey::default()
             };
 
-            // These are the terms that a node fills in.
+            // Fill in the fields that a node would.
             let (mut once, _) = key.wrap(command, None, None).unwrap();
             once.request.budget_bytes = self.budget_bytes;
             once.request.group = 1;
