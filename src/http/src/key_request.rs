@@ -3,8 +3,8 @@
 //!
 //! The extractors `KeyRead` and `KeyWrite` parse a request and check the caller's permission. The handler
 //! then passes them to `read_key` or `KeyWrite::write`, which call the node. A write can carry a *fence*,
-//! the condition that a lock is still held with a given fencing token, or the token of a *fill lease*, the
-//! exclusive right to fetch a missing key from its origin.
+//! the condition that a lock still has a given fencing token. It can also carry the token of a *fill
+//! lease*, the exclusive right to fetch a missing key from its origin.
 
 use std::time::Duration;
 

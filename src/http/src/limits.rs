@@ -52,7 +52,7 @@ pub const REPORTED_KEYS_DEFAULT: usize = 20;
 
 /// The length from which a request body waits for capacity in the client buffers before it is read, in bytes.
 pub(crate) const HTTP_QUEUED_BODY_BYTES_MIN: usize = 64 << 10;
-/// Together, the large request bodies that have been admitted may use the memory limit of the client
+/// The large request bodies that have been admitted may use, in total, the memory limit of the client
 /// buffers divided by this number.
 pub(crate) const HTTP_QUEUED_BODIES_DIVISOR: usize = 2;
 /// The longest time for which a large request body waits for capacity. It is then read anyway.

@@ -63,7 +63,7 @@ pub(crate) fn startup_router(starting: Starting) -> Router {
     router.fallback(health::starting).with_state(starting)
 }
 
-/// A route, together with the path pattern under which it is registered. A route for keys has two patterns.
+/// A route, and the path pattern under which it is registered. A route for keys has two patterns.
 #[derive(Clone, Copy)]
 struct Endpoint {
     route: &'static HttpRoute,

@@ -27,9 +27,9 @@ pub(crate) struct AdmittedBody<'a> {
 }
 
 impl BodyQueue {
-    /// Waits until a body of `bytes` bytes fits into `bytes_max` together with the admitted bodies, or
-    /// until there are no others. After a timeout the body is admitted anyway, because the clients of the
-    /// other bodies may have stalled.
+    /// Waits until a body of `bytes` bytes and the admitted bodies fit into `bytes_max`, or until there are
+    /// no other bodies. After a timeout the body is admitted anyway, because the clients of the other
+    /// bodies may have stalled.
     pub(crate) async fn admit(&self, bytes: usize, bytes_max: usize) -> AdmittedBody<'_> {
         let bytes = bytes.min(bytes_max);
         let capacity = async {
