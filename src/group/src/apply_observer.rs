@@ -1,4 +1,8 @@
 //! The apply observer: passes state changes to the rest of the group after each applied entry.
+//!
+//! The state machine calls `AppliedState`, which mirrors some values of the map so that other tasks can
+//! read them without its lock, and wakes those tasks. `Progress` lets a task wait until an entry has been
+//! applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -128,7 +132,8 @@ impl AppliedState {
         self.version().saturating_sub(self.snapshot_version.load(Ordering::Acquire))
     }
 
-    /// Every replica applies an entry, but only the node that proposed it counts its accesses.
+    /// Returns whether this node counts an entry's accesses in its key statistics. Every replica applies
+    /// the entry, but only the node that proposed it counts them.
     fn counts_accesses(&self, log_id: &LogId) -> bool {
         log_id.leader_id.node_id == self.node
     }
@@ -204,8 +209,8 @@ impl ApplyObserver for AppliedState {
         self.counts_accesses(log_id) || self.evictor.reads().is_enabled()
     }
 
-    /// Without this, a key that is read only in mixed pipelines or transactions would be evicted as if it
-    /// were cold.
+    /// Records the reads that were part of a log entry. Otherwise a key that is read only in mixed
+    /// pipelines or transactions would be evicted as if it were cold.
     fn on_reads(&self, log_id: &LogId, keys: &[Key], map: &TtlMap) {
         let reads = self.evictor.reads();
         let now_s = self.key_stats.now_s();

@@ -1,8 +1,9 @@
-//! Measures how the replicas that are behind catch up, and limits the writes if one would never do so
-//! (`docs/design/placement.md`).
+//! Measures how fast the replicas that are behind catch up, and slows the group's writes if a replica would
+//! otherwise never catch up, or if the log that is kept for it would fill the disk
+//! (`docs/design/placement.md`). The leader takes a sample at regular intervals (`CatchUps::pace`).
 //!
-//! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A voter
-//! that merely lags slows no client.
+//! Writes are limited only for a repair: for a learner, or for a replica that has needed a snapshot. A
+//! voter that merely lags slows no client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -60,7 +61,8 @@ impl CatchUps {
         Some(Transfer { write_limit, ..catch_up.transfer() })
     }
 
-    /// Ends an interval. The log may still grow by `headroom_bytes`.
+    /// Takes the sample at the end of an interval, and sets the write limit for the next one. The disk lets
+    /// the log grow by `headroom_bytes`.
     pub(crate) fn pace(&self, view: &GroupView, log: &GroupLogStats, headroom_bytes: u64) {
         let mut applied = self.applied.lock();
         if applied.len() == CAUGHT_UP_INTERVALS {
@@ -140,7 +142,8 @@ impl CatchUp {
         self.samples.push_back(Sample { at, done_bytes, left_bytes });
     }
 
-    /// Returns the bytes per second that the replica receives, and by which the remainder shrinks.
+    /// Returns two rates in bytes per second: how fast the replica receives data, and how fast its backlog
+    /// shrinks.
     fn rates(&self) -> (u64, u64) {
         let (Some(first), Some(last)) = (self.samples.front(), self.samples.back()) else { return (0, 0) };
         // With only one sample this divides 0 by 0, and the cast converts the resulting NaN to 0.
@@ -165,8 +168,9 @@ impl CatchUp {
         }
     }
 
-    /// Returns the bytes per second that may be written. They fill at most half of the disk's free space in
-    /// the remaining time, and are at most half of what a replica receives that cannot keep up.
+    /// Returns the bytes per second that clients may write. At this rate, the log fills at most half of
+    /// `headroom_bytes` before the replica has caught up. If the replica cannot keep up with the log, the
+    /// limit is also at most half of the rate at which it receives entries.
     fn next_write_limit(&mut self, headroom_bytes: u64) -> u64 {
         let remaining_s =
             self.transfer().remaining_seconds.unwrap_or(0).saturating_add(LOG_HEADROOM_TIME_MIN.as_secs());

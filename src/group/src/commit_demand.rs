@@ -1,5 +1,7 @@
-//! Whether anything on a follower waits for its commits. If not, the leader lets the commit index travel with
-//! the next entry or heartbeat. A linearizable read does not count, because its read index is a commit index.
+//! Tracks whether anything on a follower needs to learn of commits promptly. If not, the leader saves a
+//! message, and lets the commit index travel with the next entry or heartbeat. Local reads and watches need
+//! prompt commits. A linearizable read does not, because the read index that it fetches is itself a commit
+//! index.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::limits::COMMIT_DEMAND_DURATION;
 
-/// Tracks the stale reads of a replica, and the reads of its change feed, on which watches and tracking rely.
+/// Records whether a replica has recently served a local read, which may be stale, or a read of its change
+/// feed, on which watches and client tracking rely.
 #[derive(Debug, Default)]
 pub(crate) struct CommitDemand {
     /// Reads only set this flag, so that they need neither the clock nor a lock.

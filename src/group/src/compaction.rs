@@ -112,9 +112,9 @@ impl ReplicaSnapshots {
         Ok(covers)
     }
 
-    /// Returns the last index of the snapshot that a follower is receiving or catching up from, if any. The
-    /// log after that index must be retained until the follower needs only the newest `keep_bytes` or so,
-    /// which are retained anyway.
+    /// Returns the last index of the *pinned* snapshot, if any: the one that a follower is receiving or
+    /// catching up from. The log after that index must not be purged yet. The pin ends once the follower
+    /// needs only about the newest `keep_bytes` of the log, which are retained anyway.
     pub fn pinned_snapshot_index(&self, keep_bytes: u64) -> Option<u64> {
         let log = self.log.group_stats(self.id);
         let leads = self.leadership.current().is_ok();
@@ -123,7 +123,8 @@ impl ReplicaSnapshots {
             let matched = |node| followers?.get(&node).map(|&matched| index(matched).unwrap_or(0));
             self.outgoing.release_if_caught_up(kept_from(&log, keep_bytes).unwrap_or(0), matched);
         });
-        // The log's first entry cannot be used here, because a log may be purged completely.
+        // Use the purged index instead of the log's first entry, because a completely purged log has no
+        // first entry.
         let purged = self.log.bounds(self.id).ok().and_then(|bounds| bounds.purged);
         self.outgoing.pinned_index(purged.map(|id| id.index), Instant::now())
     }

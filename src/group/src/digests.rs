@@ -1,4 +1,6 @@
-//! A replica's part of the consistency check: it hashes a frozen view of its map in the background.
+//! A replica's part of the consistency check, which verifies that all replicas of a group have the same
+//! state. When the replica applies the check's log entry, it freezes a view of its map and hashes that in
+//! the background. The node that runs the check then fetches and compares the resulting digests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -33,8 +35,8 @@ struct Check {
 pub(crate) struct Checks(Mutex<VecDeque<Check>>);
 
 impl Checks {
-    /// Starts hashing. The check is skipped if too many are running, because each retains the pages written
-    /// meanwhile.
+    /// Starts hashing. The check is skipped if too many are running, because the frozen view of each keeps
+    /// old copies of the map's pages that are written meanwhile.
     pub(crate) fn start(&self, id: u64, index: u64, map: &TtlMap, reader: FrozenReader) {
         let mut checks = self.0.lock();
         // A proposal that was sent again is in the log twice.

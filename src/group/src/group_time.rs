@@ -1,15 +1,17 @@
-//! Group time: the leader's clock of one group, as every replica estimates it.
+//! Group time: the leader's clock of one group, as every replica estimates it. The leader stamps each log
+//! entry with it, and it alone determines when keys expire.
 //!
-//! Leader time is this machine's boot clock plus an offset. The leader's appends carry its time, and a
-//! replica adjusts its offset to them: forwards at once, and backwards only as fast as clocks drift. So the
-//! drift between two boot clocks does not add up, and a message or an entry that arrives late cannot undo the
-//! time that has passed. A replica that becomes leader continues from its estimate. If it has none, because
-//! no leader has reached it since it started, it adds the wall-clock time since the last entry.
+//! Group time is this machine's boot clock (which is monotonic, and counts suspends) plus an offset. The
+//! leader's appends carry its time, and a replica adjusts its offset to them: forwards at once, and
+//! backwards only as fast as clocks drift. So the drift between two boot clocks does not add up, and a
+//! message or an entry that arrives late cannot undo the time that has passed. A replica that becomes
+//! leader continues from its estimate. If it has none, because no leader has reached it since it started,
+//! it adds the wall-clock time since the last entry.
 //!
-//! An entry also carries the leader's wall clock, from which the state machine converts Unix times. That
-//! clock is reported as group time plus a constant, which each leader takes over from the log and changes
-//! only if its own wall clock disagrees. A Unix time is thus read back exactly, although clocks jitter and a
-//! failover shifts group time.
+//! An entry also carries the leader's wall clock, with which the state machine converts Unix times, such as
+//! that of `EXPIREAT`, to group time and back. That clock is reported as group time plus a constant. Each
+//! leader adopts the constant from the log, and changes it only if its own wall clock disagrees. A Unix
+//! time is thus read back exactly, although clocks jitter and a failover shifts group time.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

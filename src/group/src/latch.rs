@@ -1,12 +1,14 @@
 //! Latches: the leader's in-memory queues, which keep other writes off the keys of a read-modify-write
-//! transaction.
+//! transaction, so that its commit does not keep failing because of conflicts.
 //!
-//! Latches ensure progress, not correctness. They are not replicated, so the holder's commit still validates
-//! what it read.
-//! A request joins the queues of all its keys at once, so requests within one group cannot deadlock.
+//! A latch differs from a *lock*. A lock is replicated: a cross-group transaction takes it with its
+//! `Prepare` command (a *prepare*), and keeps it until its `Finish`. Latches are not replicated, so they
+//! ensure only progress, not correctness: the holder's commit still validates what it read. A request joins
+//! the queues of all its keys at once, so requests within one group cannot deadlock.
 //!
 //! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock
-//! their keys first. Otherwise transactions that follow each other on a busy key would starve them.
+//! their keys first. Otherwise transactions that follow each other on a busy key would starve those
+//! requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,14 +48,14 @@ struct LatchTable {
     ticket_dropped: Notify,
 }
 
-/// Requests are identified by a number that increases in arrival order.
+/// The waiting and the granted requests. Each is identified by a number that increases in arrival order.
 #[derive(Debug, Default)]
 struct Queues {
     last_number: u64,
     requests: BTreeMap<u64, Request>,
     by_key: BTreeMap<Key, KeyQueue>,
     by_id: BTreeMap<LatchId, u64>,
-    /// The invalidations that wait for a lock.
+    /// The invalidations (deletions of all keys with a tag or prefix) that wait for a lock.
     invalidations: BTreeMap<u64, Vec<Invalidation>>,
 }
 
@@ -87,7 +89,8 @@ pub struct LatchTicket {
 }
 
 impl Queues {
-    /// A write waits for earlier latches. A latch or a prepare also waits for earlier writes.
+    /// Returns whether a request has no earlier one to wait for. A write waits for earlier latches. A latch
+    /// or a prepare also waits for earlier writes.
     fn may_proceed(&self, number: u64) -> bool {
         let Some(request) = self.requests.get(&number) else { return true };
         let has_earlier = |numbers: &BTreeSet<u64>| numbers.first().is_some_and(|&first| first < number);
@@ -100,8 +103,8 @@ impl Queues {
         self.by_key.get(key)?.latches.first().copied()
     }
 
-    /// Returns whether a prepare would take a read lock, without queueing, on a key of a lock waiter up to
-    /// number `last`.
+    /// Returns whether a prepare would bypass the queues, and take a read lock on a key for whose lock a
+    /// request is already waiting. Only the requests up to number `last` count.
     fn starves_lock_waiter(&self, prepare: &Command, last: u64) -> bool {
         let read = prepare.uses().filter(|(_, access)| *access == Access::Reads);
         let mut waiters = read.filter_map(|(key, _)| self.by_key.get(key)?.lock_waiters.first().copied());
@@ -214,8 +217,8 @@ impl LatchTable {
         Some(ticket)
     }
 
-    /// Waits until no prepare in the batch `starves` any of the requests that are queued now. That function
-    /// receives the number of the last such request.
+    /// Makes the batch wait while one of its prepares would starve a request that is queued now. `starves`
+    /// decides that, given the prepare and the number of the last such request.
     async fn give_way(
         &self,
         batch: &Batch,
@@ -287,8 +290,9 @@ fn contended_keys(command: &Command) -> impl Iterator<Item = &Key> {
     command.uses().filter(move |(_, access)| locks_reads || *access != Access::Reads).map(|(key, _)| key)
 }
 
-/// A prepare locks even the keys that it only reads. One that may belong to a multi-group read does not queue
-/// for them, because the reader may hold their latch. It only gives way to requests that wait for a lock.
+/// Returns whether a command also queues for the keys that it only reads. A prepare locks those keys too,
+/// so it normally does. A prepare that may belong to a multi-group read does not, because the reader may
+/// itself hold their latch. Such a prepare only yields to requests that wait for a lock.
 fn queues_for_reads(command: &Command) -> bool {
     matches!(command.without_delegation(), Command::Prepare(prepare) if prepare.is_pipeline || !prepare.txn.watched.is_empty())
 }
@@ -408,8 +412,9 @@ impl ReplicaLatches {
     /// - [`Contended::Joined`] if a batch that joins several requests would have to wait.
     /// - [`Contended::QueueFull`] if too many requests are waiting.
     pub async fn await_keys(&self, batch: &Batch) -> Result<Vec<LatchTicket>, Contended> {
-        // Read locks are shared, so overlapping readers could keep a key locked forever. This comes before
-        // the batch has a ticket, so that two readers cannot wait for each other.
+        // Read locks are shared, so overlapping readers could keep a key locked forever. Yield to the
+        // requests that wait for the lock. This happens before the batch has a ticket, so that two readers
+        // cannot wait for each other.
         if batch.latch.is_none() {
             let starves =
                 |prepare: &Command, last| self.table.state.lock().starves_lock_waiter(prepare, last);
@@ -503,7 +508,7 @@ impl ReplicaLatches {
         commands.iter().any(|command| map.view().stays_blocked(command, now_ms, |id| finishing.contains(&id)))
     }
 
-    /// Also returns if the replica stops.
+    /// Waits until `is_locked` returns `false`, or the replica stops.
     async fn wait_while(&self, is_locked: impl Fn() -> bool) {
         loop {
             let queued = self.batcher.cleanup.next_queued();

@@ -1,5 +1,6 @@
-//! A leader steps down if it makes no progress (`docs/design/failover.md`) or has slow links
-//! (`docs/design/transport.md`).
+//! Makes a leader transfer its leadership if it makes no progress (`docs/design/failover.md`) or has slow
+//! links (`docs/design/transport.md`). Such a leader, for example one with a stuck disk, still sends
+//! heartbeats, so its followers would never replace it.
 //!
 //! This only starts elections, which is always safe. Leases and reads never depend on it.
 
@@ -99,8 +100,8 @@ impl ProgressMonitor {
             "the leader makes no progress; transferring leadership"
         );
         self.0.retain(|(id, _), _| *id != group.id);
-        // `Members::transfer_to` would first wait for the writes that are stuck. Even if this transfer fails,
-        // heartbeats stop, so the followers elect another leader.
+        // Call openraft directly, because `Members::transfer_to` would first wait for the writes that are
+        // stuck. Even if this transfer fails, heartbeats stop, so the followers elect another leader.
         let trigger = group.leadership.raft.trigger();
         matches!(
             tokio::time::timeout(PROGRESS_CHECK_INTERVAL, trigger.transfer_leader(transferee)).await,
@@ -125,8 +126,8 @@ impl ProgressMonitor {
         Some(transferee)
     }
 
-    /// Records the entry or term that has a problem, if any. Returns in how many earlier checks it has had
-    /// it.
+    /// Records the entry or term that has a problem, if any. Returns in how many consecutive earlier checks
+    /// the same entry or term had that problem.
     fn count(&mut self, group: GroupId, problem: Problem, position: Option<u64>) -> u32 {
         let before = self.0.remove(&(group, problem));
         let Some(position) = position else { return 0 };

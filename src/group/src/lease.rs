@@ -106,8 +106,9 @@ impl VoteHoldOff {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Prevents `raft` from campaigning until the hold-off has ended, the replica has reached its `floor`,
-    /// and `recovery` allows it. Must be called before `raft.run()`.
+    /// Prevents `raft` from campaigning until the hold-off has ended, the replica has regained its log up
+    /// to `floor` (where the log ended when it was last cleared), and `recovery` allows it. Must be called
+    /// before `raft.run()`.
     pub(crate) fn enforce(
         self,
         raft: &Raft,

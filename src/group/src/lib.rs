@@ -186,7 +186,8 @@ pub struct Group {
     members: Members,
     quotas: ReplicaQuotas,
     snapshots: ReplicaSnapshots,
-    /// Guards the commit of this instance's snapshots. Closed when the replica stops.
+    /// Guards the commit of the snapshots that this `Group` takes or receives. It is closed when the
+    /// replica stops, so that none is committed afterwards.
     commit_guard: CommitGuard,
     tasks: Vec<AbortHandle>,
     task_monitor: TaskMonitor,
@@ -322,8 +323,8 @@ impl Group {
         Some(quorate_runtime::clock::wall_ms().wrapping_sub(logged_ms).cast_signed())
     }
 
-    /// Waits until the map's content may have changed, or the replica has stopped. After a stop, another
-    /// instance may have taken its place.
+    /// Waits until the map's content may have changed, or the replica has stopped. After a stop, the
+    /// replica may have been reopened as another `Group`.
     pub async fn content_changed(&self) {
         self.leadership.applied.content_changed.notified().await;
     }

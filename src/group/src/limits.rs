@@ -6,9 +6,10 @@ use quorate_transport::limits::{FRAME_BYTES_MAX, REQUEST_TIMEOUT_MAX};
 
 /// Maximum number of commands that wait for a group's batcher. Further ones get `queue-full`.
 pub const PROPOSALS_QUEUED_MAX: usize = 16_384;
-/// Maximum number of entries that one group has in flight in Raft, apart from those with only clean-up.
+/// Maximum number of entries that one group has in flight in Raft. Entries that contain only the clean-up
+/// of cross-group transactions do not count.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 16;
-/// Replaces [`PROPOSALS_IN_FLIGHT_MAX`] once the entries in flight would together fill one.
+/// Replaces [`PROPOSALS_IN_FLIGHT_MAX`] once the entries in flight add up to the size of one full entry.
 pub const FULL_PROPOSALS_IN_FLIGHT_MAX: usize = 2;
 /// How long the clean-up of a cross-group transaction waits for another write, to share its log entry.
 pub const CLEANUP_DELAY: Duration = Duration::from_millis(5);
@@ -17,7 +18,8 @@ pub const EVICTED_PER_ENTRY_MAX: usize = 2048;
 /// Minimum number of keys sampled to select eviction victims.
 pub const EVICTION_SAMPLE: usize = 64;
 /// Additional keys sampled for each key to evict, as in Redis. Most of the cost of selecting a victim is
-/// proportional to it. With 4, S3-FIFO loses over half a percentage point of hits under large batches.
+/// proportional to this number. With 4, the hit ratio of S3-FIFO drops by over half a percentage point when
+/// many keys are evicted at once.
 pub const EVICTION_SAMPLE_PER_KEY: usize = 5;
 /// Minimum number of lookups through the expiry index before a search for evictable keys ends with too few.
 pub const EVICTION_PROBES_MIN: usize = 1024;
@@ -66,7 +68,7 @@ pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
 /// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own
 /// deadline.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
-/// A read round asks the remaining voters after the heartbeat interval divided by this number.
+/// A read round also queries the remaining voters after the heartbeat interval divided by this number.
 pub const HEDGE_DELAY_DIVISOR: u32 = 20;
 /// How long one group may delay a request for read indexes, which other groups share, in addition to the
 /// round trips.
@@ -78,13 +80,14 @@ pub const FOLLOWER_APPLY_WAIT_MAX: Duration = Duration::from_millis(50);
 pub const UNREPORTED_READS_MAX: usize = 4096;
 /// Maximum number of one group's append requests in flight to one peer.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 32;
-/// Maximum time after an append request for which a new commit index waits for further entries, if the
-/// follower awaits commits.
+/// How long after an append request a new commit index may wait for further entries to travel with, if the
+/// follower needs to learn of commits promptly (see `commit_demand`).
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
-/// How long a follower awaits commits after a stale read. Watches read at least once a second.
+/// For how long after a local read a follower needs to learn of commits promptly. Watches read at least
+/// once a second.
 pub const COMMIT_DEMAND_DURATION: Duration = Duration::from_secs(10);
-/// Maximum bytes of entries for which the commit index may wait. A follower applies
-/// this much in about a tenth of a millisecond.
+/// Maximum bytes of entries that a follower may receive while a new commit index is withheld from it. A
+/// follower applies this much in about a tenth of a millisecond.
 pub const COMMIT_DELAY_BYTES_MAX: usize = 16 << 10;
 /// How long a replica may take to respond to an append or a vote request, including its fsync.
 pub const RAFT_RPC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,21 +120,24 @@ pub const fn whole_state_timeout(bytes: u64) -> Duration {
 pub const SNAPSHOT_RATE_INITIAL: u64 = 32 << 20;
 /// The rate below which a transfer never backs off, in bytes per second.
 pub const SNAPSHOT_RATE_FLOOR: u64 = 1 << 20;
-/// Nor does it back off below this multiple of the rate of writes, which add to what the replica lacks.
+/// A snapshot transfer never backs off below this multiple of the rate of writes, because the writes add to
+/// what the replica lacks.
 pub const SNAPSHOT_RATE_WRITES_FACTOR: u64 = 2;
-/// Client latency suffers from a transfer if its mean exceeds twice the usual one by this much.
+/// A snapshot transfer counts as harming clients if their mean latency exceeds twice the usual latency by
+/// this much.
 pub const LATENCY_TOLERANCE: Duration = Duration::from_millis(2);
 /// How often a node measures its transfers, and adapts their rate and that of the writers.
 pub const PACE_INTERVAL: Duration = Duration::from_millis(500);
-/// The number of intervals over which the rates of a transfer are averaged.
+/// The number of `PACE_INTERVAL`s over which the rates of a transfer are averaged.
 pub const PACE_WINDOW: usize = 10;
-/// A replica is caught up if it has the entries that were applied this many intervals ago.
+/// A replica is caught up if it has the entries that were applied this many `PACE_INTERVAL`s ago.
 pub const CAUGHT_UP_INTERVALS: usize = 4;
-/// The least time for which the log of a transfer must still fit on the disk.
+/// The time that is added to a transfer's estimated remaining time when writes are limited, so that the log
+/// which accumulates meanwhile still fits on the disk.
 pub const LOG_HEADROOM_TIME_MIN: Duration = Duration::from_secs(10);
 /// The lowest limit on the writes of a group whose replica cannot catch up otherwise, in bytes per second.
 pub const WRITE_LIMIT_MIN: u64 = 64 << 10;
-/// Writes may exceed their limit by the bytes of this much time.
+/// While writes are limited, they may run ahead of the limit by as many bytes as it allows in this time.
 pub const WRITE_BURST: Duration = Duration::from_millis(500);
 /// The longest pause before one log entry. It is far below the request timeout, so that slowed writes still
 /// succeed.
@@ -142,7 +148,8 @@ pub const DIGESTS_KEPT_MAX: usize = 2;
 pub const APPENDS_QUEUED_MAX: usize = 1024;
 /// How often a new leader checks whether it still leads, while it waits for its first entry to be applied.
 pub const LEADERSHIP_POLL: Duration = Duration::from_millis(50);
-/// Longest pause between two ticks of a group whose keys have TTLs.
+/// Longest pause between two ticks of a group whose keys have TTLs. A tick is a log entry without commands,
+/// which advances group time so that keys expire.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two ticks while keys expire steadily. A key stays in memory at most this long after its
 /// expiry time.
@@ -175,7 +182,7 @@ pub const SUSPEND_TOLERANCE_MS: u64 = 20;
 pub const LEASE_DEMAND_DURATION: Duration = Duration::from_secs(2);
 /// The precision with which a leader records the time of the last lease read. Most reads then change nothing.
 pub const LEASE_DEMAND_PRECISION: Duration = Duration::from_millis(10);
-/// Delay between the pre-vote rounds of successive voters in a fast failover.
+/// The delay between the pre-votes of successive voters in a fast failover.
 pub const FAILOVER_STAGGER: Duration = Duration::from_millis(2);
 /// Initial delay before a voter repeats its failover pre-vote. It doubles up to [`FAILOVER_RETRY_MAX`].
 pub const FAILOVER_RETRY_MIN: Duration = Duration::from_millis(3);
@@ -206,7 +213,8 @@ pub const TRANSFER_ROUND_TRIPS: u32 = 8;
 /// number. That corrects any real drift, but a message that was delayed cannot take back the time that has
 /// passed.
 pub const CLOCK_SLEW_DIVISOR: u64 = 20;
-/// The most elapsed time that counts for one such correction, in ms.
+/// The most elapsed time that counts for one backward correction of the estimate of the leader's clock, in
+/// ms.
 pub const CLOCK_SLEW_PERIOD_MS_MAX: u64 = 1000;
 /// Maximum bytes of values in one response between nodes, because a response is encoded and decoded without
 /// yielding. The rest is requested again.

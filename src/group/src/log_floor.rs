@@ -1,4 +1,5 @@
-//! The [`LogFloor`], which makes it safe to clear a removed replica.
+//! The [`LogFloor`]: a record of where a replica's log ended, which makes it safe to delete the data of a
+//! replica that was removed from its group.
 
 use quorate_primitives::{GroupId, NodeId};
 use quorate_wal::EntryId;

@@ -1,9 +1,9 @@
-//! Applies the repairs that an operator recorded offline with `quorate repair`. See
-//! `docs/design/recovery.md`.
+//! Applies the repairs that an operator recorded offline with `quorate repair`. There are two kinds:
+//! skipping a logged command, and removing a key with an invalid value. See `docs/design/recovery.md`.
 //!
-//! A skipped command is replaced whenever its log entry is read. A key is not dropped locally, because the
-//! replicas' snapshots end at different entries. Each replica loads the invalid value, and the next leader
-//! deletes it through the log.
+//! A skipped command is replaced with a no-op whenever its log entry is read. An invalid key is not simply
+//! dropped locally, because the replicas' snapshots end at different entries. Each replica loads the
+//! invalid value, and the next leader deletes it through the log.
 
 use openraft::ServerState;
 use quorate_primitives::GroupId;

@@ -139,8 +139,8 @@ impl Members {
                 }
             }
 
-            // A new entry or snapshot progress postpones the stall timeout. Installing a snapshot has its own
-            // timeout.
+            // A new entry or snapshot progress postpones the time at which the learner counts as stalled.
+            // Installing a snapshot has its own timeout.
             let stream = self.status.catch_ups.outgoing.stream_to(node);
             if (matched, stream) > received {
                 let install = stream

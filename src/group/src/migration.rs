@@ -1,4 +1,6 @@
-//! The source side of a slot migration: copies the slots' keys and tracks which of them change.
+//! The replica's support for migrating slots away from its group. The migration, which `quorate-cluster`
+//! drives, first copies the slots' keys from a frozen view of the map. Meanwhile the replica tracks the
+//! keys that change (the dirty keys), so that they can be copied again.
 
 use std::sync::Arc;
 
@@ -58,8 +60,8 @@ impl MigrationSource {
         self.replica.map().read().frozen_view()
     }
 
-    /// Returns the current state of the keys that changed since the last call. Returns `None` if the dirty
-    /// set was lost, in which case the copy must restart.
+    /// Returns the current state of the keys that changed since the last call. Returns `None` if the record
+    /// of changed keys was lost, in which case the copy must restart.
     pub fn take_dirty_keys(&self) -> Option<Vec<CopiedKey>> {
         let changed = self.replica.map().write().dirty_keys().take()?;
         mutant!(ForgetChanged => return Some(Vec::new()));

@@ -1,7 +1,8 @@
-//! Publishes each change of a replica's vote, role or membership once.
+//! Notifies the node's background tasks once of each change of a replica's vote, role or membership.
 //!
-//! All of openraft's metrics change with every message, so no background task may wait on them. That includes
-//! openraft's own task for a removed leader, which this module replaces.
+//! Those tasks cannot wait on openraft's metrics instead, because the metrics change with every message and
+//! would wake them constantly. For the same reason, this module replaces openraft's own task that makes a
+//! removed leader step down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ pub(crate) async fn publish(status: Arc<ReplicaStatus>, changes: watch::Sender<(
         let vote = votes.get();
         let applied = *leadership.applied.role_entry.lock();
         let is_shown = |metrics: &GroupMetrics| metrics.last_applied >= applied && Some(metrics.vote) >= vote;
-        // Subscribers read the metrics, which lag. If the wait fails, the replica is stuck or has stopped.
+        // Wait until the metrics show the change, because the subscribers read them and they lag. If the
+        // wait fails, the replica is stuck or has stopped.
         let _ = leadership.raft.wait(Some(HEALTHY_WITHIN)).metrics(is_shown, "the new role").await;
         changes.send_replace(());
         if step_down_if_removed(&status).await.is_err() {

@@ -166,10 +166,10 @@ impl ReplicaStatus {
         self.leadership.with_metrics(|metrics| Some(metrics.running_state.as_ref().err()?.to_string()))
     }
 
-    /// Returns whether this replica has applied everything that the leader last reported as committed, except
-    /// for at most `lag` entries. It must also have applied an entry of that leadership. Before that, the
-    /// leader itself need not know what is committed, and this replica may have next to nothing. The keys
-    /// that an operator has marked for removal must be gone.
+    /// Returns whether this replica has applied everything that the leader last reported as committed,
+    /// except for at most `lag` entries. It must also have applied an entry of that leadership. Before
+    /// that, the leader itself need not know what is committed, and this replica may be almost empty. The
+    /// keys that an operator has marked for removal must be gone.
     pub fn caught_up_within(&self, lag: u64) -> bool {
         let metrics = self.metrics();
         let reported = match self.leader_from(&metrics) {
@@ -196,7 +196,8 @@ impl ReplicaStatus {
     /// Returns the group's number, leader, members and number of slots.
     pub fn summary(&self) -> GroupSummary {
         let metrics = self.metrics();
-        // openraft's current term and leader may not be on disk yet, and a restart would then take them back.
+        // Report only the stored term and leader. openraft's current ones may not be on disk yet, so the
+        // reported term could decrease after a restart.
         let stored = metrics.vote.leader_id;
         let is_stored = |leader: &NodeId| (metrics.current_term, *leader) == (stored.term, stored.node_id);
         GroupSummary {

@@ -54,10 +54,12 @@ pub fn is_snapshot(service: Service) -> bool {
     (SNAPSHOT_BEGIN..=SNAPSHOT_END).contains(&service)
 }
 
-/// The description of a snapshot that its sender offers. Two streams with equal offers carry the same chunks,
-/// because a store never changes a snapshot. A store uses a sequence number again only after it has forgotten
-/// the group, which it does only once this node has left the group. The node can come back only through a new
-/// log entry, so the snapshot then covers something else.
+/// The description of a snapshot that its sender offers.
+///
+/// Two streams with equal offers carry the same chunks, so an interrupted transfer can resume. The reason
+/// is that a store never changes a snapshot, and reuses a sequence number only after it has forgotten the
+/// group, which happens only once the sender has left the group. The sender can come back only through a
+/// new log entry, so a snapshot with the reused number has different metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) sender: NodeId,
@@ -101,7 +103,8 @@ pub(crate) struct AppendHeader {
     pub(crate) lease: bool,
     /// Whether the leader has been unable to commit for a while, although this message gets through.
     pub(crate) lacks_quorum: bool,
-    /// The leader's clock in ms, unless it has yet to account for an outage.
+    /// The leader's clock in ms, or `None` while that clock may still lack the time for which its node was
+    /// down.
     pub(crate) time_ms: Option<u64>,
     /// The index of the leadership's first entry, once the leader has applied it.
     pub(crate) first_index: Option<u64>,

@@ -1,23 +1,24 @@
 //! Fast failover: elects a new leader as soon as a majority of voters sees that the leader is down, without
 //! waiting for openraft's lease and election timeout.
 //!
-//! When the failure detector reports the leader's node as down (connections are refused, or it missed several
-//! heartbeats), a voter polls the other voters: do they see the same, and would they vote for it? With a
-//! majority it campaigns at once. As with pre-vote, one broken link does not depose a leader, and no term is
-//! wasted.
+//! When the failure detector reports the leader's node as down (connections are refused, or it missed
+//! several heartbeats), a voter polls the other voters: do they see the same, and would they vote for it?
+//! With a majority it campaigns at once. As with pre-vote, one broken link does not depose a leader, and no
+//! term is wasted.
 //!
 //! Several voters may do this at once. Of two candidates in one term, one wins. But a voter that campaigned
 //! after granting its vote would depose the new leader a term later. So openraft starts an election only if
 //! the vote has not changed since the poll ([`OwnCampaigns`]).
 //!
-//! A campaign may fail, because a vote is lost or a voter receives one more message from the leader. The vote
-//! then names no leader, so each replica remembers the leader it last followed ([`LastLeader`]). A voter
-//! polls again when the campaign times out. The timeout doubles with each term, since each new campaign takes
-//! votes from the previous one. After [`FAILOVER_TERMS_MAX`] terms without a leader, openraft's timers take
-//! over.
+//! A campaign may fail, because a vote is lost or a voter receives one more message from the leader. The
+//! replica's stored vote then names no leader, so each replica remembers the leader it last followed
+//! ([`LastLeader`]). A voter polls again when the campaign times out. The timeout doubles with each term,
+//! since each new campaign takes votes from the previous one. After [`FAILOVER_TERMS_MAX`] terms without a
+//! leader, openraft's timers take over.
 //!
-//! Safety does not depend on the failure detector: any election is safe in Raft, and no vote is granted while
-//! a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they expire.
+//! Safety does not depend on the failure detector: any election is safe in Raft, and no vote is granted
+//! while a lease is promised ([`LeasePromises`]). If leases are in use, the new leader is elected when they
+//! expire.
 
 pub(crate) mod power_loss;
 pub(crate) mod stall;
@@ -153,9 +154,9 @@ impl Election {
         last_leader
     }
 
-    /// Returns whether a leader's node is down, or as good as down. A few bytes keep arriving over narrow
-    /// links, so such a leader seems alive although it can commit nothing. It is replaced only if another
-    /// voter has better links, because elections would not help if all links were narrow.
+    /// Returns whether a leader's node is down, or can be reached only over a narrow link, which passes
+    /// only small messages. Such a leader seems alive although it can commit nothing. It is replaced only
+    /// if another voter has better links, because elections would not help if all links were narrow.
     fn is_gone(&self, node: NodeId) -> bool {
         if self.transport.health(node).as_ref().is_some_and(Health::is_gone) {
             return true;
@@ -178,15 +179,16 @@ impl Election {
         self.recovery.may_campaign() && self.floor.is_none_or(|floor| self.progress.is_at(floor))
     }
 
-    /// Asks another voter whether its log is complete ([`Self::is_log_complete`]). No response counts as no.
+    /// Queries whether another voter's log is complete ([`Self::is_log_complete`]). No response counts as
+    /// no.
     pub(crate) async fn may_lead(&self, voter: NodeId) -> bool {
         let body = wire::body(self.group, |_| {});
         let call = self.transport.call(voter, Lane::Control, wire::MAY_LEAD, body, VOTER_ACKED_WITHIN);
         call.await.is_ok_and(|response| response[..] == YES)
     }
 
-    /// Returns whether a log that ends at `last` covers the entries that this replica has lost or cleared.
-    /// openraft compares it with the remaining log.
+    /// Returns whether a candidate's log, which ends at `last`, covers the entries that this replica has
+    /// lost or cleared. openraft makes the usual comparison with the log that this replica still has.
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
         self.recovery.may_vote_for(last) && last.map(LogFloor::from) >= self.floor
     }

@@ -1,21 +1,22 @@
 //! Power-loss recovery for a replica that acknowledged entries before syncing them (`semi-sync`).
 //!
 //! Raft relies on a voter to reject candidates that lack entries it has acknowledged, and this replica no
-//! longer knows which those are. So it accepts entries as usual, but neither votes nor campaigns until it has
-//! recovered (Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3). It polls all voters
-//! repeatedly:
+//! longer knows which those are. So it accepts entries as usual, but neither votes nor campaigns until it
+//! has recovered (Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3). It polls all
+//! voters repeatedly, until one of these cases applies:
 //!
-//! - A leader has committed a synced entry since the request: all earlier entries are durable on a majority,
-//!   so the replica has recovered.
-//! - All voters respond, and too few of them may vote: the replica votes for the longest of their logs, which
-//!   preserves every surviving entry.
+//! - A leader has committed a synced entry since the request: all earlier entries are durable on a
+//!   majority, so the replica has recovered.
+//! - All voters respond, and too few of them may vote: the replica votes for the longest of their logs,
+//!   which preserves every surviving entry.
 //! - A majority is recovering, and the rest is silent for [`RECOVERY_WAIT_MAX`]: the replica votes for the
 //!   longest log among the respondents.
 //!
 //! Votes are always synced, so terms need no recovery. Committed entries can be lost only if a majority is
-//! recovering. Its votes carry a flag, and the leader that they elect first skips versions, so that none is
-//! reused. A replica that was offline may have applied the lost entries. It detects that from the new
-//! leader's log ([`crate::leadership::divergence`]), and is rebuilt.
+//! recovering. The votes of such a majority carry a flag. The leader that they elect first skips a range of
+//! key versions, so that it reuses none that a lost entry had assigned. A replica that was offline may have
+//! applied the lost entries. It detects that from the new leader's log ([`crate::leadership::divergence`]),
+//! and is rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 

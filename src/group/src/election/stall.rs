@@ -1,4 +1,8 @@
-//! A short stall causes no election (`docs/design/failover.md`).
+//! Keeps a short stall of a node from causing an election (`docs/design/failover.md`).
+//!
+//! A node is *stalled* while its event loop is blocked, so that it sends no heartbeats. A separate thread
+//! then sends *stall notices*, which show that the node is alive. Followers wait for such a leader, up to
+//! `STALL_MAX`, by suppressing pre-votes.
 //!
 //! This only delays elections, which is always safe. Leases and reads never depend on it.
 
@@ -31,8 +35,8 @@ impl PreVoteFilter {
         let candidate = request.vote.leader_id;
         // A later term, or a campaign by the leader itself, shows that the leadership has already ended.
         let would_depose = candidate.term == leader.term + 1 && candidate.node_id != leader.node_id;
-        // A stall notice is about a node, whose replica may no longer lead or even exist. So only this
-        // group's own messages extend the wait.
+        // A stall notice is about a node, whose replica may no longer lead or even exist. So the wait
+        // counts from this group's last append, and further notices do not extend it.
         would_depose
             && at.elapsed() < STALL_MAX
             && self.transport.health(leader.node_id).is_some_and(|health| !health.is_gone())

@@ -1,19 +1,21 @@
-//! The access frequency table. It is separate from the map, so reads do not modify the map, and it is not
-//! part of the replicated state.
+//! The access frequency table, from which the eviction policies learn how often and how recently a key was
+//! read. It is separate from the map, so reads do not modify the map, and it is not part of the replicated
+//! state. Replicas exchange chunks of it, so that a new leader knows which keys are hot.
 //!
-//! The table is lossy: a key's hash selects a bucket, and a full bucket drops its least recently used key. A
-//! key that is not in the table counts as unread since it was written.
+//! The table is lossy: a key's hash selects a bucket of cells, and a full bucket drops its least recently
+//! used key. A key that is not in the table counts as unread since it was written. Each cell has 64 bits:
 //!
 //! ```text
 //! cell    tag u16    identifies the key within its bucket
-//!         state u2   new, main or evicted
+//!         state u2   its queue in the S3-FIFO policy: new, main or evicted
 //!         reads u6   the read count; roughly logarithmic above three
 //!         queued u20 when the key entered its state
 //!         used u20   when it was last read
 //! ```
 //!
-//! Time is the group's version, in units of about a thousandth of the key count, and wraps around. Keys are
-//! evicted only while others are written, so no finer clock is needed.
+//! Time is measured by the group's version, which counts the changes to its map. One unit is about a
+//! thousandth of the key count, and the time wraps around. Keys are evicted only while others are written,
+//! so no finer clock is needed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

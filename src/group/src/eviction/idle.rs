@@ -1,9 +1,10 @@
 //! Idle-key eviction, for namespaces with an idle timeout.
 //!
-//! Each replica records the keys read through it in Bloom filters, one per quarter of the idle timeout. A key
-//! therefore stays for at least the timeout after a read, and usually at most 1.5 times as long. Only the
-//! leader evicts; followers report their reads to it ([`IdleReads::take_report`]). A new leader does not know
-//! earlier reads, so it first waits for one idle timeout.
+//! Each replica records the keys read through it in Bloom filters, one per quarter of the idle timeout. A
+//! key is identified by its `Position`, the hash by which the map orders it. A key stays for at least the
+//! timeout after a read, and usually at most 1.5 times as long. Only the leader evicts; followers report
+//! their reads to it ([`IdleReads::take_report`]). A new leader does not know earlier reads, so it first
+//! waits for one idle timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -104,7 +105,7 @@ pub(crate) struct IdleReads {
 
 impl IdleReads {
     /// Sets the idle timeout of each namespace, in ms, and rotates the filters. Only the leader knows all
-    /// reads. Returns whether any namespace has an idle timeout.
+    /// reads, so a follower keeps resetting `since_ms`. Returns whether any namespace has an idle timeout.
     pub(super) fn refresh(
         &self,
         idle_ms: &BTreeMap<NamespaceId, u64>,

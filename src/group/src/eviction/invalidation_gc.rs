@@ -1,9 +1,12 @@
 //! Garbage collection of invalidated entries, and then of the invalidations themselves.
 //!
-//! Invalidated entries are already invisible, so the leader scans the map incrementally and evicts those it
-//! finds. An invalidation is dropped once a full scan finds nothing, but not while an older fill lease
-//! exists: a value fetched before the invalidation must not be written after it. A lease can be renewed
-//! without end, so old leases are revoked before they let the table of invalidations fill up.
+//! An *invalidation* logically deletes all keys with a tag or prefix. Their entries are invisible at once,
+//! but still use memory, so the leader scans the map incrementally and evicts those it finds.
+//!
+//! An invalidation is dropped once a full scan finds nothing, but not while an older fill lease exists (a
+//! client's right to fetch a missing key from its origin): a value fetched before the invalidation must not
+//! be written after it. A lease can be renewed without end, so old leases are revoked before they let the
+//! table of invalidations fill up.
 
 use parking_lot::Mutex;
 use quorate_state::command::{Command, Evict, PurgeInvalidations};
@@ -69,7 +72,8 @@ impl Sweep {
         if let Some(SweepStart { version, epoch, .. }) =
             state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_PURGE_DELAY)
         {
-            // If the purge keeps the invalidations because of a lease or a migration, another scan follows.
+            // The purge may keep invalidations because of a fill lease or a slot migration. Reset `swept`,
+            // so that another scan follows then.
             state.swept = 0;
             return SweepStep::Apply(Command::PurgeInvalidations(PurgeInvalidations { version, epoch }));
         }

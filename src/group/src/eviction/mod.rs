@@ -1,8 +1,14 @@
 //! Eviction: keeps a group within its quotas. The leader selects victims and logs them along with the next
 //! writes ([`quorate_state::command::Evict`]), so all replicas have the same keys at the same log index.
 //!
-//! Within its quotas, a group pays one comparison per applied entry; access frequencies are tracked only once
-//! it gets close to them. This module also evicts idle keys and garbage-collects invalidated ones.
+//! There are two kinds of quota: the group's share of its nodes' memory, and its share of each namespace's
+//! cluster-wide limits. `Evictor` compares the map with them after each applied entry. If one is exceeded,
+//! it takes a random sample of keys (`sample`) and ranks them (`policy`) by their recorded reads
+//! (`frequency`).
+//!
+//! Within its quotas, a group pays only for that comparison; access frequencies are tracked only once it
+//! gets close to them. This module also evicts idle keys (`idle`), garbage-collects invalidated ones
+//! (`invalidation_gc`), and refuses writes to full namespaces that cannot evict (`refusal`).
 
 mod frequency;
 mod idle;
@@ -141,13 +147,15 @@ impl GroupQuotas {
         self.namespaces.get(&self.owner_of(namespace)).map_or(self.eviction, |own| own.eviction)
     }
 
-    /// Returns the namespace whose memory quota and eviction policy apply to the keys of this one.
+    /// Returns the namespace whose memory quota and eviction policy apply to the keys of `namespace`. That
+    /// is `namespace` itself, unless it is a companion of another one.
     fn owner_of(&self, namespace: NamespaceId) -> NamespaceId {
         let namespace = namespace & !FILL_LEASES;
         self.stamp_owners.get(&namespace).copied().unwrap_or(namespace)
     }
 
-    /// Returns the namespaces in which the server stores records about the keys of `owner`.
+    /// Returns the *companions* of `owner`: the internal namespaces in which the server stores records
+    /// about the keys of `owner`, namely their fill leases and the stamps of mirrors.
     fn companions(&self, owner: NamespaceId) -> impl Iterator<Item = NamespaceId> {
         let stamps = self.stamp_owners.iter().filter(move |(_, of)| **of == owner);
         stamps.map(|(&stamps, _)| stamps).chain([owner | FILL_LEASES])
@@ -157,8 +165,8 @@ impl GroupQuotas {
         self.companions(owner).map(|namespace| map.quota_usage(namespace).bytes).sum()
     }
 
-    /// Returns the usage that counts towards the quotas of a namespace. Its companions count as bytes, but
-    /// not as keys.
+    /// Returns the usage that counts towards the quotas of a namespace. The records in its companion
+    /// namespaces count as bytes, but not as keys.
     fn usage(&self, map: &TtlMap, owner: NamespaceId) -> Usage {
         let own = map.quota_usage(owner);
         Usage { bytes: own.bytes + self.companion_bytes(map, owner), ..own }
@@ -190,8 +198,9 @@ impl GroupQuotas {
         is_near(map.bytes(), self.bytes_max) || self.namespaces.iter().any(is_own_near)
     }
 
-    /// The slot table lags behind a migration. Until it catches up, the quotas grow with the slots that are
-    /// stored here. Otherwise the arriving keys would cause evictions although memory is free.
+    /// Returns the number of slots by which the quotas are scaled. The slot table lags behind a migration,
+    /// so until it catches up, the quotas grow with the slots that are stored here. Otherwise the arriving
+    /// keys would cause evictions although memory is free.
     fn current_slots(&self, map: &TtlMap) -> u64 {
         self.slots.max(map.stored_slot_count() as u64)
     }
@@ -237,7 +246,8 @@ impl Excess {
         self.keys = self.keys.saturating_sub(1);
     }
 
-    /// The excess does not reflect evictions in flight, so evicting all of it would overshoot.
+    /// Returns half of the excess, which is the amount to evict at a time. The excess does not reflect
+    /// evictions in flight, so evicting all of it would overshoot.
     fn half(self) -> Self {
         Self { bytes: self.bytes.div_ceil(2), keys: self.keys.div_ceil(2) }
     }
@@ -276,7 +286,8 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
-    /// Evictions of `sync` keys must be synced, so that a power loss cannot restore them.
+    /// Returns whether the map has keys in a namespace whose replication mode is `sync`. Their evictions
+    /// must be synced, so that a power loss cannot restore them.
     pub(crate) fn has_sync_keys(&self, map: &TtlMap) -> bool {
         let quotas = self.quotas_of(map);
         let others = quotas.namespaces.iter().filter(|(_, own)| !own.is_sync);
@@ -369,7 +380,8 @@ impl Evictor {
         ReadRecorder { frequency, idle, unreported: None }
     }
 
-    /// Like [`Self::reads`], and also keeps the reads for the leader.
+    /// Like [`Self::reads`], but the recorder also collects the reads, so that this follower can report
+    /// them to the leader.
     pub(crate) fn follower_reads(&self) -> ReadRecorder {
         let reads = self.reads();
         ReadRecorder { unreported: reads.frequency.is_some().then(|| self.unreported.clone()), ..reads }

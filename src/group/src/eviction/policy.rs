@@ -1,8 +1,10 @@
 //! Eviction policies: select victims from a random sample of keys, so that no ordered structure is needed.
+//! Redis approximates `allkeys-lru` in the same way.
 //!
-//! Redis approximates `allkeys-lru` in the same way. For S3-FIFO, the sample stands in for the two queues: a
-//! key's position is the time since it entered its queue. On recorded traces this evicts as well as real
-//! queues.
+//! S3-FIFO keeps new keys in a small queue, and promotes those that are read again to a main queue. A key
+//! that is written again soon after its eviction goes directly to the main queue. Here the sample stands in
+//! for the two queues: a key's place in its queue is the time since it entered that queue. On recorded
+//! traces this evicts as well as real queues.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -161,8 +163,8 @@ fn rank(
     }
 }
 
-/// Returns the access statistics of a key, or `None` if its eviction is already in flight. No age in them is
-/// greater than that of the key's version.
+/// Returns the access statistics of a key, or `None` if its eviction is already in flight. A write counts
+/// as a use, so no age in the result exceeds the time since the key was last written.
 fn access_stats(victim: Victim, now: EvictionContext<'_>) -> Option<AccessStats> {
     let written_for = now.version.saturating_sub(victim.version);
     match now.frequency.usage(victim.position, now.version) {

@@ -1,5 +1,9 @@
 //! Enforces the quotas of namespaces that cannot evict: the leader refuses writes that would add to a full
-//! one.
+//! namespace.
+//!
+//! A quota is *stuck* if the last search found no key to evict for it. The *companions* of a namespace are
+//! internal namespaces with records about its keys, such as fill leases. They count towards its quota, but
+//! may still be written while they use only a small reserve of it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,7 +18,8 @@ use crate::limits::COMPANION_RESERVE_DIVISOR;
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 
 impl GroupQuotas {
-    /// An `allkeys-` policy always counts as evicting: its keys are only briefly locked by transactions.
+    /// Returns whether eviction can free memory in a namespace. An `allkeys-` policy always can, even if
+    /// its quota is stuck, because transactions lock its keys only briefly.
     fn evicts_from(&self, map: &TtlMap, namespace: NamespaceId, stuck: &StuckQuotas) -> bool {
         let has_ttl = map.keyspace().namespace_usage(namespace).expiring > 0;
         self.eviction_of(namespace).can_evict(has_ttl && !stuck.contains(&Some(namespace)))
@@ -76,14 +81,16 @@ impl Evictor {
         let stuck = self.stuck.lock().clone();
         let slots = quotas.current_slots(map);
         for command in commands.iter().flat_map(|command| command.nested().chain([command])) {
-            // A `Set` of a staged value needs no more memory, but adds the value to the namespace.
+            // A `Set` of a value that was uploaded earlier (staged) needs no more memory, but adds the
+            // value to the namespace.
             let adds_data = command.growth_on(map) == Growth::Data || matches!(command, Command::Set(_));
             if !adds_data || command.nested().next().is_some() {
                 continue;
             }
             let imported = if let Command::Import(import) = command { &import.keys[..] } else { &[] };
             let imported = imported.iter().filter(|copied| copied.entry.is_some()).map(|copied| &copied.key);
-            // The marker for an absent key is stored in another namespace, and its key is only deleted.
+            // A `Set` may name a second key that it only deletes: the marker for an absent key is stored in
+            // another namespace, and deletes the key itself. Check only the key that is stored.
             let is_stored = |key: &&Key| command.as_set().is_none_or(|set| set.key == **key);
             let mut written = command.written_keys().filter(is_stored).chain(imported);
             if let Some(reason) = written.find_map(|key| quotas.refusal(map, key, slots, &stuck)) {

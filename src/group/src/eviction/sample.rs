@@ -1,4 +1,5 @@
-//! Samples the keys that may be evicted, at a cost that does not depend on how many others there are.
+//! Takes the random sample of keys from which an eviction policy chooses its victims. The sample contains
+//! only keys that may be evicted, and its cost does not depend on how many other keys there are.
 
 use quorate_config::namespace::EvictionPolicy;
 use quorate_primitives::key::NamespaceId;
@@ -38,8 +39,8 @@ pub(super) fn evictable(
         return found;
     }
 
-    // Most keys are not evictable, so search where the others are: among those with an expiry time, and in
-    // the namespaces that evict any key.
+    // Most keys are not evictable, so search where the evictable ones are: among the keys with an expiry
+    // time, and in the namespaces whose policy may evict any key.
     let expiring = map.view().expiring_candidates(size.max(EVICTION_PROBES_MIN), random::bits64);
     found.extend(expiring.filter(&mut is_evictable).take(size));
     for (&other, own) in &quotas.namespaces {

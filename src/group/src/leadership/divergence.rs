@@ -124,7 +124,8 @@ impl Leadership {
         entries.extend(append.prev_log_id.into_iter().chain(append.leader_commit));
         entries.extend(first_index.map(|index| LogId { leader_id: vote.leader_id, index }));
         // A voter with a restored disk can win a term for the second time, and then begins it at another
-        // index.
+        // index. If this replica has an entry of that term before that index, the leader's entry there must
+        // differ. Add a log id that matches no real one, so that the comparison reports it.
         if let Some(before) = first_index.and_then(|index| log_ids.get(index.checked_sub(1)?))
             && before.leader_id == vote.leader_id
         {

@@ -1,4 +1,6 @@
-//! Whether a replica may vote and campaign after a power loss. `election::power_loss` decides that.
+//! The state that says whether a replica may vote and campaign after a power loss. Such a replica may have
+//! lost entries that it acknowledged before syncing them, so its vote could elect a leader that lacks them.
+//! `election::power_loss` polls the other voters and sets this state.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,12 +1,15 @@
 //! Asynchronous acknowledgement: decides which `async` writes are acknowledged before they are replicated.
-//! They go through the log like all other writes.
+//! They go through the log like all other writes. An acknowledged write is *settled* once it has been
+//! applied or has failed.
 //!
-//! A write is acknowledged early only if nothing but a loss of leadership can prevent it from being applied:
+//! A write is acknowledged early only if nothing but a loss of leadership can prevent it from being
+//! applied:
 //!
 //! - It sets keys unconditionally, in slots that the group owns, while no key is locked by a transaction.
 //! - Its sender knows the same settings of its namespaces as the group.
 //! - No earlier `sync` command is in flight. Only those migrate slots, lock keys or change namespaces.
-//! - It is packed at the front of its log entry, where no other command can have used up the entry's budget.
+//! - It is packed at the front of its log entry, where no other command can have used up the entry's
+//!   budget of bytes, beyond which its remaining commands are rejected.
 //! - The leader has applied a write that it accepted within [`ASYNC_LAG_MAX`], and none has failed since.
 //! - At most [`ASYNC_BYTES_MAX`] are acknowledged but not yet applied.
 //!
@@ -31,8 +34,8 @@ use crate::limits::{ASYNC_BYTES_MAX, ASYNC_LAG_MAX};
 pub(crate) struct AsyncWrites {
     leadership: Leadership,
     backlog: Mutex<Backlog>,
-    /// Whether all acknowledged bytes are settled. It changes under the backlog lock, which reads need not
-    /// take.
+    /// Whether every acknowledged write has been applied or has failed. It changes only under the backlog
+    /// lock, but is atomic so that reads need not take that lock.
     is_settled: AtomicBool,
     settled: Notify,
     finished: Notify,

@@ -1,8 +1,11 @@
-//! Piggybacked clean-up: the `Finish` and `Forget` commands of cross-group transactions wait in the proposal
-//! queue for other commands, and share their log entry (`docs/design/transactions.md`).
+//! Piggybacked clean-up of cross-group transactions (`docs/design/transactions.md`). `Finish` applies or
+//! discards a prepared transaction and releases its locks, and `Forget` deletes its commit record. No
+//! client waits for these commands, so they wait in the proposal queue for other commands, and share their
+//! log entry.
 //!
-//! The queue is in log order, so a write need not wait for a lock whose `Finish` is queued: it is applied
-//! after that. Each remains a proposal of its own, so clean-up never waits or fails with the other commands.
+//! The queue is in log order, so a write need not wait for a lock whose `Finish` is queued: the write is
+//! applied after that `Finish`. Each batch of clean-up remains a proposal of its own, so it never waits for
+//! a key or fails along with the other commands.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +42,8 @@ pub(super) fn finished_by(batch: &Batch) -> Vec<TxnId> {
 }
 
 impl Cleanup {
-    /// Must be called after the commands that finish these transactions were queued.
+    /// Marks these transactions as finishing. Must be called after the commands that finish them were
+    /// queued.
     pub(super) fn mark(&self, ids: Vec<TxnId>) -> Finishing<'_> {
         self.finishing.lock().extend(&ids);
         self.queued.notify_waiters();

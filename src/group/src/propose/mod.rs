@@ -82,28 +82,31 @@ pub struct Batch {
     /// Whether this process encoded the commands. Commands from other nodes are validated before they are
     /// proposed.
     encoded_here: bool,
-    /// Whether this is a step of a cross-group transaction. Steps are joined only with each other.
+    /// Whether this is a command of the commit protocol of a cross-group transaction, such as a prepare.
+    /// Such batches are joined only with each other.
     pub is_txn_step: bool,
-    /// Whether this is the prepare step of a commit round of cross-group writes. The next commit round
-    /// probably follows at once.
+    /// Whether this is the prepare of a commit round, which is one transaction that commits the cross-group
+    /// writes of many clients. The next commit round probably follows at once.
     pub is_round: bool,
     /// How long a prepare may wait for keys that other transactions have locked, before it is rejected as
     /// locked. Other writes wait until their deadline.
     pub lock_timeout: Option<Duration>,
     /// When the commands may be acknowledged.
     pub replication: ReplicationMode,
-    /// The id of the sender's latches, if it has acquired any. Such a batch never waits for a key.
+    /// The id of the sender's latches (its claims on keys in the leader's memory), if it has acquired any.
+    /// Such a batch never waits for a key.
     pub latch: Option<LatchId>,
     /// If the batch joins several requests, the index of the first command of each request but the first.
     pub request_starts: Vec<u32>,
-    /// The tag under which the group stores the replies for their sender.
+    /// The tag under which the group stores the replies, so that the sender can recover them if the
+    /// response is lost.
     pub tag: Option<ProposalTag>,
     /// The namespaces that the commands use.
     pub namespaces: UsedNamespaces,
 }
 
 impl Batch {
-    /// Returns a batch without commands. Proposing it moves group time.
+    /// Returns a tick: a batch without commands, which only advances group time.
     pub(crate) fn tick() -> Self {
         Self::encoded(Bytes::new(), 0)
     }

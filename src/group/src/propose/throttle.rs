@@ -1,4 +1,5 @@
-//! Slows the writes of a group while a replica cannot catch up otherwise.
+//! Slows the writes of a group while a replica cannot catch up otherwise. `catch_up` sets the limit, and
+//! the proposal batcher waits here before each log entry.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +15,7 @@ use crate::limits::{HEALTHY_WITHIN, WRITE_BURST, WRITE_PAUSE_MAX};
 pub(crate) struct WriteThrottle {
     /// The limit, or 0 if there is none.
     bytes_per_s: AtomicU64,
-    /// When the limit will have covered all entries so far.
+    /// The time at which all entries so far would have been written at exactly the limit.
     paid_at: Mutex<Option<Instant>>,
     /// When the last pause ended, or will end.
     paused_until: Mutex<Option<Instant>>,

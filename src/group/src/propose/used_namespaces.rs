@@ -1,4 +1,8 @@
 //! The namespaces that a batch uses, as its sender knows them (`docs/design/metadata.md`).
+//!
+//! The sender prepares its commands according to its own copy of the namespaces' settings, which may be
+//! older or newer than the group's. Each change of a namespace has a number, its epoch. The leader compares
+//! the epochs, and rejects a batch that was prepared under other settings.
 
 use quorate_primitives::Few;
 use quorate_primitives::key::NamespaceId;

@@ -1,7 +1,8 @@
-//! Limits the entries that a leader has in flight.
+//! Limits the entries that a leader has in flight. The proposal batcher waits here before each entry.
 //!
-//! Many small entries may be in flight, so that a write never waits for a slow sync before its own. Their
-//! total size stays that of two full ones, on which eviction and the memory limit rely.
+//! Many small entries may be in flight, so that a write need not wait for the slow sync of an earlier entry
+//! before its own begins. Their total size is limited to that of two full entries. Eviction and the memory
+//! limit rely on that bound.
 
 use std::sync::Arc;
 
@@ -55,8 +56,8 @@ impl Window {
         }
     }
 
-    /// Waits until another entry may be proposed. Short commands can store a lot, so each entry in flight is
-    /// assumed to generate as many bytes as `generated_bytes` returns.
+    /// Waits until another entry may be proposed. Short commands can store a lot of data, so each entry in
+    /// flight is assumed to add as many bytes as `generated_bytes` returns, besides its own size.
     pub(super) async fn await_space(&self, generated_bytes: impl Fn() -> usize) {
         loop {
             let Size { entries, commands, bytes } = *self.in_flight.lock();

@@ -1,10 +1,10 @@
-//! Follower reads: a follower obtains a read index from the leader, applies it, and then reads its own map
-//! (Raft dissertation, section 6.4). The node sends the requests; this module is what both replicas do with
-//! them.
+//! Follower reads: a follower obtains a read index from the leader, waits until it has applied that index,
+//! and then reads its own map (Raft dissertation, section 6.4). `quorate-node` sends the requests; this
+//! module contains what the follower and the leader do with them.
 //!
-//! The leader confirms its leadership as it does for a read of its own, and responds with the last entry that
-//! it has applied and with its clock. The index is a whole log id, because after a power loss a follower may
-//! have applied another entry at the same index.
+//! The leader confirms its leadership as it does for a read of its own, and responds with the last entry
+//! that it has applied and with its clock. The index is a whole log id, because after a power loss a
+//! follower may have applied another entry at the same index.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -79,8 +79,9 @@ impl Reads {
         Some(ReadIndex { term, node_id, index: last.index, time_ms: self.leadership.now_ms() })
     }
 
-    /// Passes a read index to Raft as a commit index, in the form of the heartbeat that its leader could have
-    /// sent. The leader's own message may come a heartbeat later.
+    /// Passes a read index to the local Raft as a commit index, in the form of a heartbeat that the leader
+    /// could have sent. The read would otherwise wait for the leader's own message, which may come a
+    /// heartbeat interval later.
     pub fn learn_commit(&self, read_index: &ReadIndex) {
         let committed = read_index.log_id();
         let LeaderId { term, node_id } = committed.leader_id;

@@ -1,16 +1,16 @@
 //! Read index: how a leader confirms its leadership before it serves a linearizable read.
 //!
-//! **Read rounds** (Raft dissertation, section 6.4). In a read round, the leader queries the current votes of
-//! the voters, until it has a majority that has voted for no later leader. Nothing here wakes openraft or
-//! relies on a clock: `docs/design/reads.md` has the safety argument.
+//! **Read rounds** (Raft dissertation, section 6.4). In a read round, the leader queries the current votes
+//! of the voters, until it has a majority that has voted for no later leader. Nothing here wakes openraft
+//! or relies on a clock: `docs/design/reads.md` has the safety argument.
 //!
-//! One read round serves every read of a [batch](quorate_runtime::batching). A read never joins a read round
-//! in flight, because a write that precedes the read may be newer than that round's index. It starts another
-//! one. openraft confirms a leadership with heartbeats, which would wait for those in flight, so that
-//! mechanism is used only to renew a lease.
+//! One read round serves every read of a [batch](quorate_runtime::batching). A read never joins a read
+//! round in flight, because a write that precedes the read may be newer than that round's index. The read
+//! starts another round instead. openraft's own way to confirm a leadership sends heartbeats, which would
+//! wait for the heartbeats in flight, so it is used only to renew a lease.
 //!
-//! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request for
-//! a read index includes the term in which its sender follows that leader, which makes a read round
+//! **Follower confirmation.** With three voters, the leader and one follower are a majority. So a request
+//! for a read index includes the term in which its sender follows that leader, which makes a read round
 //! unnecessary.
 
 pub(crate) mod follower;
@@ -57,7 +57,8 @@ pub enum ReadIndexError {
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
-    /// The read needs a tick, and too many writes are already waiting.
+    /// The read needs a tick (an empty entry that advances group time), and too many writes are already
+    /// waiting.
     #[error("too many requests are waiting in the group's proposal queue; retry later")]
     QueueFull,
 }
@@ -91,9 +92,9 @@ pub struct Reads {
     quickest: Mutex<BTreeSet<NodeId>>,
     leader_lease: LeaderLease,
     snapshot_throttle: Arc<SnapshotThrottle>,
-    /// The start of the newest read round that this replica has caught up with, in ms of the boot clock. That
-    /// clock also counts the time for which the machine is suspended. The value is one more than that time,
-    /// or 0 before the first read round.
+    /// When the newest read round began whose index this replica has applied, in ms of the boot clock,
+    /// which also counts the time for which the machine is suspended. The stored value is that time plus
+    /// one, or 0 before the first read round.
     pub(crate) fresh_at: AtomicU64,
     /// The highest read index that this replica did not apply in time for a follower read.
     missed_read_index: AtomicU64,
@@ -338,13 +339,13 @@ impl Reads {
         Some(Duration::from_millis(boot_ms().saturating_sub(fresh_at) + 1))
     }
 
-    /// Returns whether the caller is the one that must renew [`Self::staleness`]. If so, it calls
-    /// [`Self::end_refresh`] afterwards.
+    /// Returns whether the caller must run the read round that renews [`Self::staleness`], because no other
+    /// caller is doing so. The caller must then call [`Self::end_refresh`] afterwards.
     pub fn begin_refresh(&self) -> bool {
         !self.refreshing.swap(true, Ordering::AcqRel)
     }
 
-    /// Lets the next renewal begin.
+    /// Ends the renewal that `begin_refresh` began, so that another one can begin.
     pub fn end_refresh(&self) {
         self.refreshing.store(false, Ordering::Release);
     }
@@ -462,7 +463,8 @@ impl Reads {
         if own.leader.term != follower.term || !is_majority(&[self.node, follower.node].into(), voters) {
             return Ok(false);
         }
-        // The follower's message may have been delayed, so it says nothing about this replica's staleness.
+        // Do not update `fresh_at`: the follower's message may have been delayed, so it says nothing about
+        // this replica's staleness.
         self.applied(own.index).await?;
         self.established().await.map(|_| true)
     }

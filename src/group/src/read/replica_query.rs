@@ -1,6 +1,11 @@
 //! Queries to a replica and their results: key lookups, scan pages, counts, conditions and changes.
 //!
 //! Each result is a consistent view of the map; two results are not consistent with each other.
+//!
+//! A linearizable read may have to wait for two things. A key is *undecided* while a cross-group
+//! transaction has prepared a write to it (a write intent). A key is *due* if its expiry time has passed by
+//! the leader's clock, but no log entry has advanced group time that far yet. The leader then proposes a
+//! *tick*, an entry without commands.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +159,8 @@ impl Reads {
         deadline: Instant,
     ) -> Result<QueryResult, ReadIndexError> {
         self.confirm(proof, deadline).await?;
-        // All reads that share a read round resume here at the same time.
+        // If clients use too much memory, wait until the evicted clients have freed their buffers. All
+        // reads that share a read round resume here at the same time, and each may build a large result.
         wait_for_evictions().await;
         let now_ms = self.leadership.now_ms();
         if let ReadAttempt::Ready(result) = self.try_read(query, now_ms) {
@@ -233,9 +239,9 @@ impl Reads {
         }
     }
 
-    /// Tries to execute a read that started at `now_ms` by the leader's clock. Transactions prepared later
-    /// take effect after a read of one key. A read of several keys must await them, because another of its
-    /// keys may already have a write that followed their commit.
+    /// Tries to execute a read that started at `now_ms` by the leader's clock. A read of one key ignores
+    /// the transactions that were prepared later, which take effect after it. A read of several keys must
+    /// await them, because another of its keys may already have a write that followed their commit.
     fn try_read(&self, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) -> ReadAttempt {
         let map = self.leadership.map.read();
         let undecided_ms = undecided_since(&map, query, now_ms);
@@ -357,8 +363,8 @@ impl Reads {
     }
 
     /// Returns how long, in ms, a cross-group transaction has had a write intent that affects a query, or 0
-    /// if there is none. A key or a hash field whose expiry time has passed, but has not taken effect, counts
-    /// like one.
+    /// if there is none. A key or a hash field whose expiry time has passed, but has not taken effect,
+    /// counts like such a write intent.
     pub fn undecided_for_ms(&self, query: &GroupQuery<impl Borrow<Key>>) -> u64 {
         let now_ms = self.leadership.now_ms();
         let map = self.leadership.map.read();
@@ -404,7 +410,8 @@ fn undecided_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u
             .min(),
         GroupQuery::Compare(keys) => keys.iter().filter_map(|(key, _)| since(key.borrow())).min(),
         GroupQuery::Page(_) | GroupQuery::Count(_) => map.view().key_set_undecided_since(now_ms),
-        // The client of a transaction gets its reply before the participants have applied the writes.
+        // The change feed must wait for prepared transactions too, because the client of a transaction gets
+        // its reply before the participants have applied the writes.
         GroupQuery::Changes(request) => match request.key() {
             Some(key) => since(&key),
             None => map.txns().undecided_since_any(),
@@ -421,8 +428,8 @@ fn due_since(map: &TtlMap, query: &GroupQuery<impl Borrow<Key>>, now_ms: u64) ->
         GroupQuery::Count(_) => {
             map.next_expiry_time().filter(|&expiry_time| expiry_time <= now_ms && map.time_ms() < now_ms)
         }
-        // A page reports the expiry times of its keys. An expiry becomes a change when the leader's next tick
-        // applies it.
+        // Neither needs a check here. A scan page reports the expiry times of its keys, which are checked
+        // afterwards. An expiry becomes a change only when the leader's next tick applies it.
         GroupQuery::Page(_) | GroupQuery::Changes(_) => None,
     }
 }

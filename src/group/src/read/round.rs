@@ -1,5 +1,8 @@
-//! The read rounds of a node. The read rounds that begin together, in whichever groups, share one query to
-//! each voter.
+//! Runs the read rounds of all groups on a node. In a read round, a leader queries the current votes of the
+//! other voters, to confirm that it still leads before it serves a batch of linearizable reads.
+//!
+//! The read rounds that begin at the same time, in whichever groups, share one query to each voter.
+//! `serve_votes` is the voter's side of that query.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +25,15 @@ use crate::wire;
 /// The term and the node of a replica's vote, for each group of a query.
 type Votes = Vec<Option<(u64, NodeId)>>;
 
-/// The read rounds that wait to begin together.
+/// The read rounds that wait to begin at the same time.
 #[derive(Default)]
 pub struct ReadRounds {
     /// `Some` while a task is about to begin the read rounds.
     waiting: Mutex<Option<Vec<Round>>>,
 }
 
-/// The open batch of one group's reads. Its content is whether a lease is sufficient for them.
+/// A read round that has not begun, so that further reads of its group can still join its batch. The
+/// batch's content is whether a lease is sufficient for those reads.
 pub(super) struct Round {
     pub(super) reads: Arc<Reads>,
     pub(super) execution: Execution<bool, ReadIndexResult>,
@@ -77,8 +81,8 @@ impl Round {
     }
 }
 
-/// The queries of read rounds that have begun together. A node is queried once, about all their groups, when
-/// the first read round needs its vote.
+/// The queries of read rounds that have begun at the same time. A node is queried once, about all their
+/// groups, when the first read round needs its vote.
 pub(super) struct VoteQueries {
     transport: Transport,
     timeout: Duration,

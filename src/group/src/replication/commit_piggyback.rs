@@ -1,16 +1,19 @@
-//! Piggybacks commit indexes on the next entries.
+//! Piggybacks commit indexes on the next entries, to save messages from a leader to a follower.
 //!
-//! openraft sends a separate request whenever the commit index moves, which costs a lone write as much as
-//! half of its replication. The next entries or the next heartbeat carry the commit index anyway. So after a
-//! small request, openraft's request stream is not polled until there are new entries or a heartbeat is due.
-//! openraft creates a request only when polled, so its timestamps and acknowledgements are unaffected.
+//! openraft sends a separate request whenever the commit index moves. For a lone write, that request costs
+//! up to half of its replication. The next entries or the next heartbeat carry the commit index anyway. So
+//! after a small request, openraft's request stream is not polled until there are new entries or a
+//! heartbeat is due. openraft creates a request only when polled, so its timestamps and acknowledgements
+//! are unaffected.
 //!
-//! Applying has a fixed cost too. So requests with entries repeat the last commit index that was sent, until
-//! a heartbeat interval has passed or the follower has [`COMMIT_DELAY_BYTES_MAX`] to apply.
+//! Each time that a follower applies entries has a fixed cost too. So that it applies more at once,
+//! requests with entries repeat the last commit index that was sent, until a heartbeat interval has passed
+//! or the follower has [`COMMIT_DELAY_BYTES_MAX`] to apply.
 //!
-//! The pause is only [`COMMIT_DELAY_MAX`], and nothing is repeated, if the follower [awaits
-//! commits](crate::commit_demand), or has yet to learn that a leader's first entry or a membership is
-//! committed. Entries are never delayed, provided that the log reports each append.
+//! Some followers need the commit index promptly: one that [awaits commits](crate::commit_demand), or has
+//! yet to learn that a leader's first entry or a membership is committed. For them the pause is only
+//! [`COMMIT_DELAY_MAX`], and no old commit index is repeated. Entries are never delayed, provided that the
+//! log reports each append.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -36,7 +39,8 @@ pub(crate) struct CommitPiggyback {
     timer: Pin<Box<Sleep>>,
     /// The time of the last request and the index at which it ended, unless it was large.
     last_request: Option<(Instant, u64)>,
-    /// The last entry sent that changes the roles in the group, until its commit has been sent too.
+    /// The last entry sent that begins a leadership or changes the membership. It is cleared once its
+    /// commit has been sent too.
     role_entry: Option<LogId>,
     sent_commit: Option<SentCommit>,
 }

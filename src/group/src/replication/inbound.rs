@@ -225,7 +225,8 @@ async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mp
     }
 }
 
-/// The log keeps entries in memory, and they must not pin the connection's read buffer.
+/// Copies the payload of a small entry out of the connection's read buffer. The log keeps entries in
+/// memory, and they would otherwise keep that whole buffer alive.
 fn detach(entry: &mut RaftEntry) {
     if let Payload::Normal(packed) = &mut entry.payload {
         *packed = packed.clone().detached();

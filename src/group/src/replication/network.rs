@@ -71,7 +71,7 @@ struct FollowerAppends {
     counts: Mutex<PeerAppends>,
     /// Limits the bytes of entries in flight. A returning node lags in all its groups at once.
     in_flight: Arc<Semaphore>,
-    /// A larger request is sent alone.
+    /// The size of that limit. A larger request is sent alone.
     bytes_in_flight_max: usize,
 }
 
@@ -170,7 +170,8 @@ pub(crate) struct GroupClient {
     network: Arc<GroupNetwork>,
     target: NodeId,
     appends: Arc<FollowerAppends>,
-    /// Whether the follower has reported that something waits for its commits.
+    /// Whether the follower has reported that it needs to learn of commits promptly, for example for a
+    /// watch.
     awaits_commits: watch::Sender<bool>,
     /// Whether this client sends heartbeats, which must not wait for anything.
     heartbeats: bool,

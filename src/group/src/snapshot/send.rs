@@ -63,7 +63,8 @@ impl SnapshotSender {
         arrived: &mut u32,
     ) -> Result<Vote, SendError> {
         let (stream, next) = self.begin(snapshot).await?;
-        // Pin only after the response, so that an unresponsive receiver pins nothing.
+        // Pin the snapshot, which retains it and the log after it, only now that the receiver has
+        // responded. An unresponsive receiver thus retains nothing.
         self.outgoing.begin(self.target, snapshot);
         let progress = self.outgoing.open_stream(self.target, snapshot, next);
 
@@ -134,8 +135,8 @@ impl SnapshotSender {
             blocking::run(move || snapshot.read_raw(index)).await.map_err(|error| unreadable(&error))?;
         let frame = read.map_err(|error: SnapshotError| {
             tracing::error!(%error, "a snapshot cannot be sent");
-            // The next attempt gets a newer snapshot, once there is one. The store knows which one is
-            // corrupt.
+            // Release this snapshot, so that the next attempt gets a newer one, once there is one. The
+            // store knows that this one is corrupt.
             self.outgoing.release();
             unreadable(&error)
         })?;

@@ -1,5 +1,6 @@
-//! The rate of a node's outgoing snapshots. It grows while clients do not notice the transfer, and halves
-//! when their latency suffers, like the window of a TCP sender (`docs/design/placement.md`).
+//! Limits the rate of a node's outgoing snapshots (`docs/design/placement.md`). The rate grows while
+//! clients do not notice the transfer, and halves when their latency suffers, like the window of a TCP
+//! sender. The node calls `SnapshotThrottle::adapt` at the end of each period, which is a fixed interval.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -15,18 +16,19 @@ use crate::limits::{
     SNAPSHOT_RATE_WRITES_FACTOR,
 };
 
-/// Each period moves the usual latency by one part in this many towards its own.
+/// The usual latency is a moving average. A period's latency enters it with a weight of one divided by this
+/// number.
 const USUAL_LATENCY_DIVISOR: u32 = 8;
 
 /// Limits the rate of all snapshots that a node sends: a token bucket without burst. It also limits their
 /// memory, since a node may send snapshots of many groups at once.
 #[derive(Debug)]
 pub struct SnapshotThrottle {
-    /// Locked by the stream that is reading a chunk and waiting for its share.
+    /// Locked by the stream that is reading a chunk, or waiting until that chunk may be sent.
     pub(super) reading: AsyncMutex<()>,
     pub(super) in_flight: Arc<Semaphore>,
     state: Mutex<ThrottleState>,
-    /// The total duration, in µs, and the number of this period's commits and read rounds.
+    /// The total duration of this period's commits and read rounds, in µs. `rounds` is their number.
     latency_us: AtomicU64,
     rounds: AtomicU64,
 }
@@ -34,7 +36,7 @@ pub struct SnapshotThrottle {
 #[derive(Debug)]
 struct ThrottleState {
     bytes_per_s: u64,
-    /// When the rate will have covered all bytes admitted so far.
+    /// The time at which all bytes admitted so far will have been sent at the current rate.
     paid_at: Instant,
     /// The bytes admitted in this period.
     sent_bytes: u64,

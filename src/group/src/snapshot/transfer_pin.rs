@@ -90,9 +90,10 @@ impl OutgoingSnapshot {
         Self { pin, state: Mutex::default() }
     }
 
-    /// Records that `target` starts receiving `snapshot`. Only one snapshot is pinned at a time; any other is
-    /// sent unpinned. So is a snapshot whose following log was purged before the follower responded: the
-    /// follower could not continue from it, and would receive the same snapshot forever.
+    /// Records that `target` starts receiving `snapshot`, and pins the snapshot. Only one snapshot is
+    /// pinned at a time; any other is sent unpinned. A snapshot is not pinned either if the log after it
+    /// was purged before the follower responded: the follower could not continue from it, and would receive
+    /// the same snapshot forever.
     pub(crate) fn begin(&self, target: NodeId, snapshot: &StoredSnapshot) {
         let OutgoingState { pinned, purged_upto, .. } = &mut *self.state.lock();
         if pinned.is_none() && *purged_upto > last_in(snapshot) {

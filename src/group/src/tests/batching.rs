@@ -81,7 +81,7 @@ async fn queued_proposals_share_one_entry_in_order() {
     );
     let lookups = rig.read(&VOTERS, "order").await;
     assert_eq!(value(&lookups).as_deref(), Some(expected.as_str()));
-    // Each waiter got the reply to its own command: the length of the value by then.
+    // Each waiter got the reply to its own command, which is the length of the value after that command.
     let mut len = 0;
     for (number, reply) in replies.iter().enumerate() {
         len += format!("{number};").len();
@@ -139,8 +139,8 @@ async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry(
     let rig = TestGroup::start(3, with_lease(10_000)).await;
     rig.write(&VOTERS, set("large", "x".repeat(ENTRY_BUDGET_BYTES))).await;
     let asynchronous = |command| Batch::new(&[command]).with_replication(ReplicationMode::Async);
-    // A write is acknowledged early only if another one was applied a moment before, which depends on the
-    // scheduler. That one is `semi-sync`, so that it does not depend on the disk too.
+    // A write is acknowledged early only if another write was applied a moment before, which depends on the
+    // scheduler. That other write is `semi-sync`, so that the test does not depend on the disk too.
     let acknowledged = soon(async {
         for attempt in 0.. {
             // The followers share this thread, and may still have to apply the last large entry.

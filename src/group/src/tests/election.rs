@@ -18,7 +18,7 @@ use crate::wire::AppendHeader;
 
 /// Far longer than a fast failover, and than any of these tests may take.
 const LONG_LEASE: u64 = 10_000;
-/// Time for what should not happen to happen.
+/// Long enough for an unexpected event to happen.
 const WHILE: Duration = Duration::from_millis(400);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -150,7 +150,8 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     assert!(rig.at(other).inbound.silence_of(leader).is_some());
 }
 
-/// A restart would take such a term back, as nemesis seed 7924180462702695834 showed.
+/// A term that was not stored would decrease again at a restart, as nemesis seed 7924180462702695834
+/// showed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_vote_that_was_not_stored_is_not_reported() {
     let rig = TestGroup::three().await;

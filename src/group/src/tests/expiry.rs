@@ -17,7 +17,8 @@ use crate::{Batch, Group, QueryOutput, QueryResult};
 
 /// Long enough for an unexpected result to arrive.
 const WHILE: Duration = Duration::from_millis(250);
-/// Group time counts whole milliseconds, and both ends of a span are cut down to one.
+/// The precision of a measured span of group time, because both of its ends are rounded down to whole
+/// milliseconds.
 const GRAIN: Duration = Duration::from_millis(2);
 
 fn expiry_time_of(replies: &Replies) -> u64 {
@@ -187,7 +188,7 @@ async fn idle_group_removes_all_expired_keys() {
         VOTERS.iter().all(|&node| rig.at(node).map().read().stats().keys == 0)
     })
     .await;
-    // At one tick each TICK_INTERVAL it would be 20 s.
+    // With one tick per `TICK_INTERVAL`, the removal would take 20 s.
     assert!(due_at.elapsed() < TICK_INTERVAL * 5, "it took {:?}", due_at.elapsed());
     let stats = leader.map().read().stats();
     assert_eq!((stats.expired_pending, stats.expired_total), (0, KEYS as u64));

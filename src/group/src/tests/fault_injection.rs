@@ -29,7 +29,7 @@ type Refuse = Box<dyn FnMut(&SeenMessage) -> bool + Send>;
 pub(super) struct MessageFilter {
     /// The replica; none while it restarts.
     pub(super) group: RwLock<Option<Arc<Group>>>,
-    /// Takes the snapshots in the place of the replica's own, if a test put one here.
+    /// A receiver that handles the snapshots instead of the replica's own, if a test has set one.
     pub(super) receiver: Mutex<Option<SnapshotReceiver>>,
     refuse: Mutex<Refuse>,
     /// The node whose responses are delayed.
@@ -38,7 +38,7 @@ pub(super) struct MessageFilter {
 }
 
 impl MessageFilter {
-    /// Lets everything through.
+    /// Creates a filter that forwards every message.
     pub(super) fn new(group: Arc<Group>) -> Self {
         let refuse: Refuse = Box::new(|_| false);
         let group = RwLock::new(Some(group));

@@ -57,8 +57,8 @@ pub(super) struct TestGroup {
 }
 
 impl Drop for TestGroup {
-    /// A group and its transport refer to each other, which would keep their files open until all tests have
-    /// ended.
+    /// Shuts down the transports. A group and its transport refer to each other, which would keep their
+    /// files open until all tests have ended.
     fn drop(&mut self) {
         for replica in self.replicas.values() {
             // The transport drops its reference before it waits for its tasks.
@@ -138,7 +138,7 @@ impl TestGroup {
         }
     }
 
-    /// Lets every node speak with every other.
+    /// Restores the connections between all nodes.
     pub(super) fn heal(&self) {
         for &node in self.replicas.keys() {
             for other in self.others(&[node]) {
@@ -147,7 +147,7 @@ impl TestGroup {
         }
     }
 
-    /// Lets two nodes speak again.
+    /// Restores the connections between two nodes.
     pub(super) fn join(&self, one: NodeId, other: NodeId) {
         self.introduce(one, other);
         self.introduce(other, one);
@@ -226,7 +226,8 @@ impl TestGroup {
     /// Corrupts one byte in every kilobyte of a node's log files.
     pub(super) fn corrupt_log(&self, node: NodeId) {
         for file in std::fs::read_dir(self.replicas[&node].dir.join("log")).unwrap() {
-            // The log is open, so its end record can be renamed at any time.
+            // Skip the file that records where the log ends. The log is open, so that file can be renamed
+            // at any time.
             let path = file.unwrap().path();
             if path.extension().is_some_and(|extension| extension == "end") {
                 continue;
@@ -339,7 +340,7 @@ impl Replica {
     }
 }
 
-/// Opens a log, whose lock a replica that was just stopped may hold for a moment yet.
+/// Opens a log, with retries, because a replica that was just stopped may still hold its lock for a moment.
 async fn reopened(dir: PathBuf) -> SharedLog {
     let ends = Instant::now() + LONG;
     let options =

@@ -1,4 +1,5 @@
-//! Enumerates the states of a group, and compares the health verdict with what one more failure really does.
+//! Enumerates the states of a group, and compares the health that its leader reports with what one more
+//! failure really does.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ struct Shape {
 struct State {
     shape: Shape,
     down: &'static [NodeId],
-    /// Replicas that answer heartbeats, but receive no entries.
+    /// Replicas that respond to heartbeats, but receive no entries.
     lagging: &'static [NodeId],
 }
 
@@ -73,7 +74,8 @@ async fn start(shape: Shape) -> TestGroup {
                 if wanted.len() == 1 {
                     let _ = change.await;
                 } else {
-                    // The second step is only sent if the call is awaited.
+                    // The change takes two log entries, and the second is sent only if the call is awaited.
+                    // Polling it once therefore leaves the joint configuration in place.
                     let _ = change.now_or_never();
                 }
             }
@@ -120,7 +122,7 @@ async fn compare(state: State) {
         .all(|set| 2 * set.iter().filter(|node| up.contains(node)).count() > set.len());
     assert_writable(&rig, &up, has_quorum, &format!("{state:?}")).await;
 
-    // As on a node, the verdict is that of the leader, which has measured a few intervals.
+    // As on a node, the leader judges the health, after it has measured a few intervals.
     let mut health = GroupHealth::default();
     until(&format!("the verdict has settled: {state:?}"), || {
         let group = rig.at(up.iter().copied().find(|&node| rig.at(node).leads()).unwrap_or(1));

@@ -41,7 +41,6 @@ pub(super) async fn propose(group: &Group, command: Command) -> Result<Replies, 
     group.propose(Batch::new(&[command])).await
 }
 
-/// Reads one key at a replica.
 /// Returns a deadline that no test reaches.
 pub(super) fn later() -> tokio::time::Instant {
     tokio::time::Instant::now() + LONG
@@ -51,7 +50,7 @@ pub(super) async fn read(group: &Group, name: &str, lease: bool) -> Result<Query
     soon(group.reads().read(&one_key(name), proof(lease), later())).await
 }
 
-/// By lease, or by a quorum.
+/// Returns how a read confirms the leadership: by lease, or by a quorum.
 pub(super) fn proof(lease: bool) -> LeadershipProof {
     if lease { LeadershipProof::Lease } else { LeadershipProof::Quorum }
 }
@@ -97,7 +96,7 @@ pub(super) fn one_key(name: &str) -> GroupQuery {
     GroupQuery::Keys(vec![(key(name), ValuePart::Full)])
 }
 
-/// Waits until a replica knows that an entry behind those it has applied is committed.
+/// Waits until a replica knows of a committed entry that it has not applied.
 pub(super) async fn committed_unapplied(group: &Group) {
     let applied = || group.leadership.progress.index();
     until("an entry is committed and not applied", || {
@@ -106,7 +105,8 @@ pub(super) async fn committed_unapplied(group: &Group) {
     .await;
 }
 
-/// Holds up the apply of a replica while it lives: its map can be read, but not written.
+/// Keeps a replica from applying entries until it is dropped: the replica's map can be read, but not
+/// written.
 pub(super) struct Paused {
     resume: Option<mpsc::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -118,7 +118,7 @@ impl Paused {
         let (resume, resumed) = mpsc::channel::<()>();
         let (locking, locked) = mpsc::channel();
         let thread = std::thread::spawn(move || {
-            // Lets readers pass and writers not.
+            // This lock admits readers and blocks writers.
             let _guard = map.upgradable_read();
             let _ = locking.send(());
             let _ = resumed.recv();

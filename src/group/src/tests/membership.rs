@@ -14,7 +14,7 @@ use crate::{ChangeError, ProposeError, settings, wire};
 
 /// Long enough for many heartbeat round trips.
 const WHILE: std::time::Duration = std::time::Duration::from_millis(500);
-/// A fourth node, without a part in anything yet.
+/// A fourth node, which is not a member of the group yet.
 const FOURTH: NodeId = 4;
 
 async fn leader(rig: &TestGroup) -> std::sync::Arc<crate::Group> {
@@ -58,7 +58,7 @@ async fn a_learner_becomes_a_voter_and_leaves_again() {
 
     rig.write(&VOTERS, set("key", "new")).await;
     assert_serves_nothing(&rig, FOURTH).await;
-    // Long enough for it to campaign, if it were to.
+    // Wait long enough for the removed node to campaign, if it did.
     pass(rig.lease() * 2).await;
     assert_serves_nothing(&rig, FOURTH).await;
     let vote_requests = VOTERS.map(|voter| rig.filter(voter).seen(wire::VOTE)).concat();
@@ -79,7 +79,7 @@ async fn unresponsive_learner_is_not_caught_up_with_a_short_log() {
     soon(group.members().add_learner(FOURTH)).await.unwrap();
 }
 
-/// A voter with an empty log would count for the majority and could not help to make one.
+/// A voter with an empty log would raise the quorum without being able to help to reach it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_learner_has_not_caught_up_before_its_log_has() {
     let rig = TestGroup::start(4, with_lease(800)).await;

@@ -83,7 +83,8 @@ async fn partitioned_leader_reports_appended_proposals_as_unknown() {
     rig.isolate(cut_off);
     let mut proposals = Vec::new();
     let others = rig.others(&[cut_off]);
-    // They keep coming while the others elect: some before, some after the old leader notices.
+    // Proposals keep arriving while the other nodes elect a leader: some before the old leader notices, and
+    // some after.
     for number in 0.. {
         let group = rig.at(cut_off);
         let name = format!("lost-{number:04}");
@@ -113,8 +114,8 @@ async fn partitioned_leader_reports_appended_proposals_as_unknown() {
     }
 }
 
-/// Leadership moves again and again under proposals at every node: an acknowledged one is there, a refused
-/// one is not, and none is there twice.
+/// The leadership moves repeatedly while every node proposes. An acknowledged proposal is applied, a
+/// refused one is not, and none is applied twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn outcomes_are_accurate_across_leadership_transfers() {
     const ROUNDS: usize = 8;

@@ -100,7 +100,7 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
     }
 }
 
-/// Each of the two may have helped to elect another leader.
+/// Either the leader or the follower may have helped to elect another leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn vote_for_another_candidate_voids_follower_confirmation() {
     let rig = TestGroup::start(3, with_lease(10_000)).await;

@@ -15,7 +15,7 @@ use crate::{ChangeError, LogFloor, settings, wire};
 const FOURTH: NodeId = 4;
 const FIFTH: NodeId = 5;
 
-/// Gives nodes a vote.
+/// Makes these nodes voters.
 async fn promote(rig: &TestGroup, nodes: &[NodeId]) {
     // Ensures that the leader's initial configuration is committed, since only one membership change may be
     // pending.
@@ -68,7 +68,7 @@ async fn removed_voter_keeps_only_its_vote_and_rejoins_by_snapshot() {
     rig.converged(&all).await;
     assert_eq!(value(&rig.at(FOURTH).reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
     assert!(rig.snapshots(FOURTH).current(GROUP).is_some(), "its log alone cannot hold everything");
-    // It is a full voter again, and may lead.
+    // The node is a full voter again, and may lead.
     let leader = rig.at(rig.leader().await);
     soon(leader.members().transfer_to(FOURTH, Instant::now() + LONG)).await.unwrap();
     rig.restart(FOURTH).await;

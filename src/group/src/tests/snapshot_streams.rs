@@ -20,8 +20,8 @@ use super::snapshots::{CHUNKS, assert_same_state, with_one_left_behind};
 use crate::wire::Offer;
 use crate::{Destination, SnapshotReceiver, wire};
 
-/// Lets `handle_join` more chunks through to a node, and nothing of a snapshot after them; counts those let
-/// in.
+/// Lets `let_in` more chunks through to a node, and no snapshot message after them. Counts the chunks in
+/// `passed`.
 fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<AtomicUsize>) {
     let passed = passed.clone();
     let mut left = let_in;
@@ -32,7 +32,7 @@ fn let_chunks_in(rig: &TestGroup, node: NodeId, let_in: usize, passed: &Arc<Atom
             false
         }
         wire::SNAPSHOT_CHUNK | wire::SNAPSHOT_END => true,
-        // A stream that begins after the last chunk let in belongs to the next time.
+        // A stream that begins after the last admitted chunk must wait for the next call of this function.
         wire::SNAPSHOT_BEGIN => left == 0,
         _ => false,
     });
@@ -137,7 +137,7 @@ async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     until("the snapshot is released", || leader.snapshots().pinned_snapshot_index(0).is_none()).await;
 }
 
-/// Speaks to a node's receiver as a sender would.
+/// Sends messages to a node's snapshot receiver, as a sender would.
 struct Peer<'r> {
     rig: &'r TestGroup,
     from: NodeId,
@@ -146,7 +146,8 @@ struct Peer<'r> {
 }
 
 impl<'r> Peer<'r> {
-    /// Has a snapshot of more than two chunks at `from`; `to` is a follower.
+    /// Returns a peer that sends from the leader, which gets a snapshot of more than two chunks, to a
+    /// follower.
     async fn of(rig: &'r TestGroup) -> Self {
         let from = rig.leader().await;
         let to = rig.others(&[from])[0];
@@ -168,7 +169,7 @@ impl<'r> Peer<'r> {
         self.rig.transport(self.from).call(self.to, Lane::Bulk, service, body, LONG).await
     }
 
-    /// The stream's number and the chunk that is due.
+    /// Offers a snapshot. Returns the stream's number and the next chunk that the receiver expects.
     async fn begin(&self, offer: &Offer) -> (u32, u32) {
         let response = self.call(wire::SNAPSHOT_BEGIN, |out| offer.put(out)).await.unwrap();
         wire::decode(response, |input: &mut Decoder| Ok((input.u32()?, input.u32()?))).unwrap()
@@ -281,7 +282,7 @@ async fn stalled_stream_is_dropped() {
     assert_eq!(peer.begin(&peer.offer()).await.1, 0);
 }
 
-/// The chunks are gone under the stream, as if a disk had lost them.
+/// The snapshot's chunks disappear during the transfer, as if a disk had lost them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn unreadable_snapshot_is_replaced_by_a_new_one() {
     let (rig, behind, ahead) = with_one_left_behind().await;

@@ -13,7 +13,7 @@ use super::harness::*;
 use super::helpers::*;
 use crate::{ChangeError, wire};
 
-/// Chunks that the snapshot takes at the least.
+/// The minimum number of chunks in the snapshot.
 pub(super) const CHUNKS: usize = 6;
 
 /// A value that takes half a chunk, and does not compress.
@@ -29,7 +29,8 @@ pub(super) fn bulk(number: usize) -> String {
     text
 }
 
-/// One follower has missed everything but `key = old`, which is more than the others' logs hold in memory.
+/// Returns a group in which one follower has missed every write after `key = old`. Those writes are more
+/// than the other nodes' logs keep in memory.
 async fn with_one_away() -> (TestGroup, NodeId, Vec<NodeId>) {
     let rig = TestGroup::three().await;
     let behind = rig.others(&[rig.leader().await])[0];
@@ -45,7 +46,8 @@ async fn with_one_away() -> (TestGroup, NodeId, Vec<NodeId>) {
     (rig, behind, ahead)
 }
 
-/// One follower has missed as much, and the log no longer has it.
+/// Like `with_one_away`, but the missed entries have been purged from the logs, so the follower needs a
+/// snapshot.
 pub(super) async fn with_one_left_behind() -> (TestGroup, NodeId, Vec<NodeId>) {
     let (rig, behind, ahead) = with_one_away().await;
     for &node in &ahead {
@@ -67,7 +69,8 @@ pub(super) async fn assert_same_state(rig: &TestGroup) {
     until("all hold the same", || {
         let views = VOTERS.map(|node| rig.at(node).status().view(true));
         let applied = views.each_ref().map(|view| view.applied);
-        // Ticks and elections move on: compare what is as far.
+        // Ticks and elections add entries, so compare the digests only when all replicas have applied the
+        // same index.
         applied.windows(2).all(|pair| pair[0] == pair[1])
             && views.windows(2).all(|pair| {
                 assert_eq!(pair[0].digest, pair[1].digest, "at {applied:?}");
@@ -77,7 +80,7 @@ pub(super) async fn assert_same_state(rig: &TestGroup) {
     .await;
 }
 
-/// Waits until a node's log holds no more in memory than it may.
+/// Waits until a node's log cache is within its limit, so that older entries are only on disk.
 async fn only_on_disk(rig: &TestGroup, node: NodeId) {
     until("most of the log is on disk only", || rig.log(node).stats().cached_bytes <= LOG_CACHE_BYTES).await;
 }
@@ -276,8 +279,8 @@ async fn gap_between_snapshot_and_log_is_rejected() {
     assert_eq!(check(), Ok(()));
 }
 
-/// It has applied everything that it knows to be committed; only the leader's commit index shows that it
-/// lags.
+/// The follower has applied everything that it knows to be committed; only the leader's commit index shows
+/// that it lags.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_follower_that_waits_for_a_snapshot_has_not_caught_up() {
     const LAG: u64 = 5;
@@ -302,7 +305,8 @@ async fn a_follower_that_waits_for_a_snapshot_has_not_caught_up() {
     assert_eq!(value(&replica.reads().read_stale(&one_key("key"))).as_deref(), Some("new"));
 }
 
-/// A snapshot that it is still building must not become current under the next instance.
+/// A snapshot that a stopped replica is still building must not become current after the replica is
+/// reopened.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn shutdown_closes_the_snapshot_commit_guard() {
     let rig = TestGroup::three().await;

@@ -87,7 +87,7 @@ async fn restarted_voter_does_not_campaign_for_one_lease() {
     let leader = rig.leader().await;
     rig.write(&VOTERS, set("key", 1)).await;
     let voter = rig.others(&[leader])[0];
-    // It can send, but receives nothing.
+    // The voter can send, but receives nothing.
     rig.filter(voter).drop_if(|_| true);
     let restarted_at = rig.restart(voter).await;
     let witness = rig.filter(leader);

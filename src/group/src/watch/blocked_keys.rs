@@ -1,12 +1,12 @@
 //! Blocked keys: clients that wait for a key to have an element, as with `BLPOP`.
 //!
-//! Only the leader tracks waiters. When a key has elements, the longest-waiting client is woken and tries to
-//! pop one like any other client. The next waiter is woken once the key has changed, or after
+//! Only the leader tracks waiters. When a key has elements, the longest-waiting client is woken and tries
+//! to pop one like any other client. The next waiter is woken once the key has changed, or after
 //! [`WAKEUP_TIMEOUT`] if it has not. Wake-ups are only hints: a lost or spurious one costs time but never
 //! loses an element.
 //!
-//! That costs one commit for each client. If more than [`WAKEUPS_IN_ORDER_MAX`] clients wait, one is
-//! therefore woken for each element, and their pops share log entries.
+//! Waking the clients one at a time costs one commit for each. If more than [`WAKEUPS_IN_ORDER_MAX`]
+//! clients wait, one client is therefore woken for each element at once, and their pops share log entries.
 //!
 //! Reading a stream consumes nothing, so all of its waiters are woken whenever it changes.
 

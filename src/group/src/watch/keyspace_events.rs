@@ -1,4 +1,6 @@
-//! Keyspace events of this node's groups, queued for delivery to subscribers.
+//! A queue of the keyspace events (Redis's keyspace notifications) of this node's groups. Each group adds
+//! the events of an entry when it applies that entry, and a task of the node takes them and delivers them
+//! to subscribers.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -18,7 +20,8 @@ pub struct EntryEvents {
     pub term: u64,
     /// The log index of the entry.
     pub index: u64,
-    /// `None` if the events of this entry were dropped. That also stands for earlier entries.
+    /// The events, or `None` if they were dropped because the queue was full. Such a marker also stands for
+    /// the earlier entries of the group whose events were dropped.
     pub events: Option<Vec<KeyEvent>>,
 }
 

@@ -29,16 +29,17 @@ use crate::limits::CHANGES_PAGE_MAX;
 /// The position of a change in a group's log, or a position between two changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct ChangePosition {
-    /// The position index of the log entry, as computed by `index_of`.
+    /// The index of the log entry, shifted as `index_of` describes.
     pub index: u64,
     /// The number of the change in the entry.
     pub item: u32,
 }
 
 impl ChangePosition {
-    /// Returns the `index` of the log entry at `log_index`, given the map's `version` after that entry. Log
-    /// indexes are reused after a majority loses entries, and versions then skip ahead. Adding that skip
-    /// makes watch positions from before the loss count as compacted.
+    /// Returns the `index` of a position in the log entry at `log_index`, given the map's `version` after
+    /// that entry. After a majority has lost entries, the group reuses log indexes, but skips a range of
+    /// versions. Adding the size of that skip makes watch positions from before the loss count as
+    /// compacted.
     pub(crate) fn index_of(log_index: u64, version: u64) -> u64 {
         log_index + SkipVersions::before(version)
     }

@@ -1,6 +1,8 @@
-//! Proves from the groups' own states that a reader of change feeds has missed no group.
+//! Proves that a reader of the groups' change feeds, such as a watch, has missed no group.
 //!
 //! The reader's list of groups may be old, so a slot may have migrated to a group that it does not know.
+//! Each page of changes therefore states which slots its group owns, and the reader checks that these cover
+//! all the slots that it watches (`SlotOwnership::covers`).
 
 use quorate_state::command::TxnId;
 use quorate_state::map::{SlotSet, TtlMap};
