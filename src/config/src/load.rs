@@ -196,8 +196,8 @@ fn read_file(settings: &mut Settings, all: &mut [RawSetting], path: &Path) -> Re
     Ok(())
 }
 
-/// TOML's message quotes the line with the error. If the file has a secret, only the number of that line is
-/// shown.
+/// Converts a TOML syntax error. Its message quotes the line with the error, so if the file has a secret,
+/// only the number of that line is shown.
 fn syntax_error(path: &Path, text: &str, source: toml::de::Error) -> LoadError {
     if !SETTINGS.iter().any(|setting| setting.is_secret() && text.contains(setting.name)) {
         return LoadError::Syntax { path: path.to_owned(), source };

@@ -38,7 +38,8 @@ pub fn apply(
     if config.auto_id && is_given("id") {
         return Err(ConfigError::new("--id and --auto-id exclude each other; remove one of them"));
     }
-    // Such a directory was created in order to join other nodes, so omitting the flags must not split it off.
+    // A directory with another id than that of a single node, and no cluster yet, was created in order to
+    // join other nodes. A restart without the flags must not make it a cluster of its own.
     let was_joining =
         !is_given("id") && stored.is_some_and(|node| !node.in_cluster && node.id != SINGLE_NODE_ID);
     if !is_given("bootstrap-expect") && config.seeds.is_empty() && !was_joining {

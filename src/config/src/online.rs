@@ -1,7 +1,9 @@
-//! The settings that can change while the cluster runs (`docs/design/membership.md`). Pure.
+//! The settings that can change while the cluster runs, which are called *online* settings
+//! (`docs/design/membership.md`). This module parses and checks their values, and computes a node's
+//! effective configuration. It does no I/O.
 //!
-//! A value that is set for the cluster overrides the flag, variable or file of every node. Nodes store it as
-//! text, and parse it like a flag.
+//! A value that is set for the cluster overrides the flag, variable or file of every node. Nodes store it
+//! as text, and parse it like a flag.
 
 use std::collections::BTreeMap;
 
@@ -93,7 +95,8 @@ impl Setting {
         }
     }
 
-    /// Parses a value for the cluster. Returns a configuration that has it, and its normal form.
+    /// Parses a value that is to be set for the cluster. Returns a default configuration with that value,
+    /// and the value's text in its normal form.
     ///
     /// # Errors
     /// The text is not a valid value of this setting.
@@ -116,7 +119,8 @@ pub fn check_ranges(config: &Config) -> Result<(), ConfigError> {
     problems.first().map_or(Ok(()), |problem| Err(ConfigError::new(problem.trim_start_matches('-'))))
 }
 
-/// What a node can provide. Its own settings are always possible.
+/// The memory and the connections that a node can provide, against which values for the cluster are
+/// checked. The settings with which the node was started are always within its capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capacity {
     /// The memory limit with which the node was started, in bytes.
@@ -124,7 +128,7 @@ pub struct Capacity {
     /// The memory of its machine or container, in bytes.
     memory_bytes: Option<u64>,
     resp_connections: usize,
-    /// The gaps in its heap, in bytes, if they lower its memory limit. Otherwise 0.
+    /// The bytes lost to fragmentation of the node's heap, if they lower its memory limit. Otherwise 0.
     pub gap_bytes: u64,
 }
 
@@ -224,7 +228,8 @@ pub fn effective(own: &Config, overrides: &Overrides) -> Config {
 /// Returns every setting of a node's effective configuration, with its source.
 pub fn describe(config: &Config, overrides: &Overrides) -> Vec<SettingView> {
     let mut views = Vec::new();
-    // The values in effect of these two are in the cluster metadata.
+    // Omit the eviction policy and the keyspace events. Their effective values are in the cluster metadata,
+    // and not in the node's configuration.
     for setting in
         SETTINGS.iter().filter(|setting| ![EVICTION_POLICY, KEYSPACE_EVENTS].contains(&setting.name))
     {

@@ -1,8 +1,12 @@
 //! The resource plan: divides a node's memory and disk among its data and its buffers
-//! (`docs/design/resource-budgets.md`). Pure.
+//! (`docs/design/resource-budgets.md`). It only computes, and does no I/O.
 //!
-//! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends on
-//! it, so replicas on unequal machines stay identical.
+//! `HostLimits` states what the machine or container provides. `MemoryPlan` and `DiskPlan` derive the size
+//! of each buffer and the highest value of each setting from it, and `Config::fit_to_host` lowers the
+//! settings that are too high. *Gaps* are the memory that is lost to fragmentation of the heap.
+//!
+//! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends
+//! on it, so replicas on unequal machines stay identical.
 
 use quorate_primitives::limits::{IDEMPOTENCY_MEMORY_DIVISOR, REPLAY_BATCH_BYTES, VALUE_BYTES_CEILING};
 
@@ -17,28 +21,30 @@ pub const MEMORY_BYTES_MIN: u64 = 48 * MIB;
 /// The smallest disk on which a new node starts, in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 32 * MIB;
 
-/// Stands for a limit that is unknown. Every part of its plan has the largest size.
+/// Stands for a limit that is unknown. It is so high that every part of the plan gets its largest size.
 const AMPLE_BYTES: u64 = 1 << 50;
 /// The memory of an idle process, with the pages of its code and what the kernel keeps for it.
 const PROCESS_BYTES: u64 = 16 * MIB;
-/// The buffers get this much memory, and a tenth of the limit.
+/// The buffers get this much memory, plus a tenth of the host's memory limit.
 const BUFFER_BYTES_MIN: u64 = 16 * MIB;
 const BUFFER_DIVISOR: u64 = 10;
-/// The free blocks between the allocated ones take up to the data divided by this number.
+/// The plan allows for heap fragmentation of up to 1/N of the data.
 const FRAGMENTATION_DIVISOR: u64 = 8;
-/// The part of [`PROCESS_BYTES`] that is outside the heap, such as stacks, and so is measured like its gaps.
+/// The part of [`PROCESS_BYTES`] that is outside the heap, such as stacks. The measurement of the heap's
+/// gaps includes it.
 const STACK_BYTES: u64 = 4 * MIB;
-/// Gaps lower `memory-max` at most to itself divided by this number.
+/// Gaps in the heap lower the memory limit to no less than 1/N of `memory-max`.
 const LOWERED_DIVISOR_MAX: u64 = 4;
-/// A value exists this many times on its way to the map, beside the buffer of its client.
+/// The number of copies of a value that exist on its way to the map, in addition to its client's buffer.
 pub const VALUE_COPIES: u64 = 4;
-/// A snapshot takes up to half as much more than its map, and the next one is written beside it.
+/// A snapshot takes up to one and a half times the size of its map, and the next one is written before it
+/// is removed.
 const DISK_BYTES_PER_DATA_BYTE: u64 = 3;
 /// The file that the snapshot store deletes if it cannot open otherwise.
 const RESERVE_FILE_BYTES: u64 = 4 * MIB;
 
-/// A data directory in memory gets up to this many sixteenths of it. In a container of 128 MiB, the files and
-/// the process then fit the same amount of data.
+/// A data directory on a tmpfs gets up to this many sixteenths of the memory. In a container of 128 MiB,
+/// the files and the process then fit the same amount of data.
 const TMPFS_SIXTEENTHS: u64 = 9;
 
 /// What the machine or container gives a node. `None` stands for an unknown or unlimited amount.
@@ -51,7 +57,8 @@ pub struct HostLimits {
     pub volume_bytes: Option<u64>,
     /// The memory that is set aside for the data directory, in bytes. It is 0 unless that is on a tmpfs.
     pub tmpfs_bytes: u64,
-    /// The part of the reported free space that the node must not use, because it has no memory for it.
+    /// The part of a tmpfs's reported free space that the node must not use, because it has no memory for
+    /// it.
     pub withheld_bytes: u64,
 }
 
@@ -68,7 +75,8 @@ pub struct MemoryPlan {
     pub value_bytes_max: u64,
     /// The writes that wait for a log entry of one group.
     pub proposal_bytes: u64,
-    /// The cross-group writes that wait for a commit round.
+    /// The cross-group writes that wait for a commit round, which is one transaction for many clients'
+    /// writes.
     pub round_bytes: u64,
     /// The memory of one Lua script.
     pub script_bytes: u64,
@@ -89,7 +97,7 @@ pub struct MemoryPlan {
     pub script_cache_bytes: u64,
     /// The part of a snapshot that stays in memory after it is written.
     pub snapshot_write_bytes: u64,
-    /// The same, after it is read.
+    /// The part of a snapshot that stays in memory after it is read.
     pub snapshot_read_bytes: u64,
     /// The number of groups that load at the same time when the node starts.
     pub loading_groups: usize,
@@ -101,7 +109,8 @@ pub struct MemoryPlan {
     /// The allocated memory above which writes wait for a snapshot to release the pages that they have
     /// copied.
     pub heap_bytes_max: u64,
-    /// The allocated memory and the gaps in it, above which the allocator releases the pages of the gaps.
+    /// The sum of allocated memory and gaps above which the allocator returns free pages to the operating
+    /// system.
     pub resident_bytes_max: u64,
     /// The replaced data that a backup or a large read may retain.
     pub retained_bytes: u64,
@@ -155,8 +164,9 @@ impl MemoryPlan {
         }
     }
 
-    /// Returns the part of `memory_max` that fits beside these gaps in the heap. They get only half of the
-    /// memory for fragmentation, because they grow further before they are measured again.
+    /// Returns `memory_max`, lowered if necessary so that the data and `gap_bytes` of gaps both fit. The
+    /// gaps may use only half of the allowance for fragmentation, because they grow further before they are
+    /// measured again.
     pub fn limit_beside_gaps(&self, memory_max: u64, gap_bytes: u64) -> u64 {
         let available = self.data_bytes_max + self.data_bytes_max / FRAGMENTATION_DIVISOR / 2 + STACK_BYTES;
         let excess = memory_max.saturating_add(gap_bytes).saturating_sub(available);
@@ -196,13 +206,15 @@ pub struct DiskPlan {
     pub log_bytes_max: u64,
     /// The space that a snapshot leaves free.
     pub snapshot_reserve_bytes: u64,
-    /// The free space below which all writes of clients are refused. Only another program can cause that.
+    /// The free space below which all writes of clients are refused. Only another program can make the free
+    /// space fall that low.
     pub reserve_bytes: u64,
-    /// The free space at which they are accepted again.
+    /// The free space at which writes of clients are accepted again.
     pub resume_bytes: u64,
     /// The space that the log leaves free, in addition to the next snapshot.
     pub kept_free_bytes: u64,
-    /// The space that the data leaves for all of the above and for the log.
+    /// The space that data may not use: `kept_free_bytes`, a minimal log, and the snapshot store's reserve
+    /// file.
     pub overhead_bytes: u64,
 }
 

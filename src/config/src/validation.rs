@@ -49,8 +49,8 @@ pub fn problems(config: &Config) -> Vec<String> {
     errors
 }
 
-/// Like [`problems`], but compares no setting with the memory limit. A value that is set for the cluster is
-/// parsed without the limits of the nodes.
+/// Like [`problems`], but compares no setting with the memory limit. It checks a value that is set for the
+/// whole cluster, which is parsed into a default configuration without any node's real limit.
 pub(crate) fn problems_at_any_memory_limit(config: &Config) -> Vec<String> {
     let mut errors = Vec::new();
     check_identity(config, &mut errors);

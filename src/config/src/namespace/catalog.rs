@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::NamespaceSettings;
 
-/// The name suffix of the namespace that stores stamps: the ranks of mirrored changes.
+/// The name suffix of the namespace that stores mirror *stamps*. A stamp records the last-write-wins rank
+/// of a key's state that came from another cluster.
 pub const MIRROR_STAMPS: &str = ".mirror";
 
 /// The names and settings of all namespaces.
@@ -38,8 +39,9 @@ impl NamespaceCatalog {
         NamespaceTable { epochs, ttl_policies: policies.collect(), catalog }
     }
 
-    /// Returns the namespaces of mirror stamps, each with the namespace towards whose memory quota it counts.
-    /// An operator can exempt one by giving it a quota of its own.
+    /// Maps each namespace of mirror stamps to the namespace whose keys it describes, if that one has a
+    /// memory quota. The stamps count towards this quota. An operator can exempt a namespace of stamps by
+    /// giving it a quota of its own.
     pub fn stamp_owners(&self) -> BTreeMap<NamespaceId, NamespaceId> {
         let has_quota = |id| self.settings.get(&id).is_some_and(|own| own.memory_max_bytes.is_some());
         let mut owners = BTreeMap::new();

@@ -52,8 +52,8 @@ pub enum EvictionPolicy {
 )]
 pub struct ParseEvictionPolicyError;
 
-/// Names for `maxmemory-policy`, accepted besides the policies' own. Redis clients see the first name of a
-/// policy. Random eviction promises no order, so LRU over the same keys satisfies it.
+/// Names for `maxmemory-policy`, accepted besides the policies' own. If a policy has several, Redis clients
+/// see the first. Random eviction promises no order, so LRU over the same keys satisfies it.
 const REDIS_POLICY_NAMES: [(&str, EvictionPolicy); 7] = [
     ("noeviction", EvictionPolicy::None),
     ("allkeys-lru", EvictionPolicy::Lru),

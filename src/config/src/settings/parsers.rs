@@ -68,7 +68,8 @@ pub(super) fn address_or_none(text: &str) -> Result<Option<SocketAddr>, ConfigEr
     if text.is_empty() || text == "none" { Ok(None) } else { listen_address(text).map(Some) }
 }
 
-/// Parses the address of a listener that the cluster metadata always names. For `none`, that is port 0.
+/// Parses the address of the HTTP or peer listener. The cluster metadata always needs an address for those,
+/// so `none` becomes port 0.
 pub(super) fn address_or_unused(text: &str) -> Result<SocketAddr, ConfigError> {
     listen_address(if text == "none" { "0" } else { text })
 }
