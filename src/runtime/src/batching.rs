@@ -1,9 +1,10 @@
-//! Batches, in which concurrent requests share one execution (`docs/design/request-path.md`).
+//! Batches, in which concurrent requests share one execution, such as one round trip to a leader
+//! (`docs/design/request-path.md`).
 //!
-//! A request joins an open batch, or opens one, and waits for its completion. The request that opens a batch
-//! spawns the task that executes it, so no request is delayed or cancelled with another. A batch is closed
-//! before its execution begins. A request therefore never joins one in flight, whose result could be older
-//! than the request.
+//! A request joins an open batch, or opens one, and waits for its completion. The request that opens a
+//! batch spawns a task that executes it. The execution thus does not depend on that request, which may be
+//! slow or be cancelled. A batch is closed before its execution begins. A request therefore never joins a
+//! batch in flight, whose result could be older than the request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,21 +35,23 @@ struct Open<B, R> {
     requests: usize,
     /// The earliest deadline of the requests.
     deadline: Instant,
-    /// The deadlines with which a request may join. None loses much of its time to the others.
+    /// The range of deadlines with which a request may join. The batch ends at its earliest deadline, so
+    /// the range is narrow, and no request loses much of its time.
     deadlines: (Instant, Instant),
     result: Arc<SetOnce<Option<R>>>,
 }
 
-/// A request's share of a batch.
+/// The handle with which one request waits for the result of its batch.
 #[derive(Debug)]
 pub struct Completion<R>(Arc<SetOnce<Option<R>>>);
 
-/// The duty to execute a batch. Dropping this completes the batch without a result.
+/// The handle with which a batch is executed. The one caller that must execute the batch receives it; the
+/// other callers only wait for the result. Dropping it completes the batch without a result.
 #[derive(Debug)]
 pub struct Execution<B, R> {
     batches: Arc<Shared<B, R>>,
     result: Arc<SetOnce<Option<R>>>,
-    /// 0 while the batch is open.
+    /// The number of requests in the batch, or 0 while the batch is open.
     requests: usize,
 }
 
@@ -108,8 +111,9 @@ impl<R> Completion<R> {
 }
 
 impl<B, R> Execution<B, R> {
-    /// Lets the requests that are ready join the batch. If many are in flight, it first waits briefly for one
-    /// of their batches, because more will arrive meanwhile. Under light load nothing waits.
+    /// Lets the requests that are ready join the batch. If many requests are in flight, it first waits
+    /// briefly for one of their batches to complete, because more requests will arrive meanwhile. Under
+    /// light load nothing waits.
     pub async fn gather(&self) {
         let completed = self.batches.completed.notified();
         if self.batches.in_flight.load(Ordering::Relaxed) >= BATCH_BUSY_REQUESTS_MIN {
@@ -118,10 +122,10 @@ impl<B, R> Execution<B, R> {
         yield_now().await;
     }
 
-    /// Looks at the contents of the batch.
+    /// Calls `look` with the contents of the batch.
     ///
     /// # Panics
-    /// If it is closed.
+    /// If the batch is closed.
     pub fn inspect<T>(&self, look: impl FnOnce(&B) -> T) -> T {
         let open = self.batches.open.lock();
         look(&open[self.position(&open).expect("the batch is still open")].contents)

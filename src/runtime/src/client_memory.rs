@@ -81,8 +81,8 @@ impl Default for ClientMemory {
 }
 
 impl ClientMemory {
-    /// Sets the limit, in bytes. The listeners accept connections before the node has applied its
-    /// configuration.
+    /// Sets the limit, in bytes. It is not known at construction, because the listeners accept connections
+    /// before the node has applied its configuration.
     pub fn set_limit(&self, bytes: u64) {
         self.limit.store(usize::try_from(bytes).unwrap_or(usize::MAX), Relaxed);
     }

@@ -9,9 +9,9 @@ use rustix::time::{ClockId, clock_gettime};
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their distance would alternate
-/// between two values, and a key that expires at a Unix time 10,000 ms from now could have a TTL of 10,001
-/// ms.
+/// An offset that makes [`boot_ms`] advance at the same moments as [`wall_ms`]. Otherwise their difference
+/// would alternate between two values, and a key that expires at a Unix time 10,000 ms from now could have
+/// a TTL of 10,001 ms.
 static PHASE_NS: LazyLock<u64> = LazyLock::new(|| {
     let boot_ns = ns(ClockId::Boottime);
     let wall_ns = ns(ClockId::Realtime);

@@ -1,4 +1,5 @@
-//! What running code needs beside tokio: clocks, random numbers, and fair shares of a node's resources.
+//! Runtime utilities that complement tokio: clocks, random numbers, task supervision, batching, and limits
+//! on what clients may use.
 //!
 //! | Module | Provides |
 //! |---|---|

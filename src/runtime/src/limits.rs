@@ -15,11 +15,12 @@ pub const CLIENT_MEMORY_UNIT_BYTES: usize = 4 << 10;
 pub const CLIENT_EVICTION_SLACK_DIVISOR: usize = 32;
 /// How often a read checks whether evicted clients have freed their buffers.
 pub const CLIENT_EVICTION_POLL: Duration = Duration::from_millis(1);
-/// Requests share a batch only if their deadlines differ from that of the first by at most its timeout
-/// divided by this.
+/// A request joins a batch only if its deadline is close to that of the batch's first request. The two may
+/// differ by the first request's timeout divided by this number.
 pub const BATCH_DEADLINE_SPREAD_DIVISOR: u32 = 64;
 /// With at least this many requests in flight, a new batch of reads or a new log entry stays open until
 /// earlier ones are complete.
 pub const BATCH_BUSY_REQUESTS_MIN: usize = 8;
-/// The longest time for which a batch stays open for that reason. Timer granularity adds up to a millisecond.
+/// The longest time for which a batch stays open because many requests are in flight. Timer granularity
+/// adds up to a millisecond.
 pub const BATCH_BUSY_WAIT_MAX: Duration = Duration::from_millis(1);

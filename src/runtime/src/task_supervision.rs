@@ -108,8 +108,8 @@ impl Wake for Wakeup {
 /// Tracks how long a task has run without yielding. A node has few threads, so a task that does not yield
 /// delays heartbeats.
 ///
-/// The default one begins its time slice at the first check, so work that needs no check never reads the
-/// clock.
+/// `YieldBudget::default()` begins its time slice only at the first check, so work that needs no check
+/// never reads the clock.
 #[derive(Debug, Default)]
 pub struct YieldBudget {
     started: Option<Instant>,
