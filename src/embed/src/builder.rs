@@ -139,7 +139,9 @@ impl Builder {
             planned_memory(self.memory_bytes, measures_heap).map_err(NodeError::invalid_settings)?;
         apply_defaults(&mut settings, &mut sources, planned_bytes);
 
-        // The settings must be valid before any file moves. Afterwards the node needs a new id.
+        // Validate the settings before the data of a removed node is set aside, so that a mistake moves no
+        // files. If the data is set aside, complete the settings again, because the node then needs a new
+        // id.
         let complete = |mut config: Config| {
             server::complete_settings(&mut config, &sources, None).map_err(NodeError::invalid_settings)?;
             Ok(config)
@@ -219,10 +221,11 @@ fn apply_defaults(settings: &mut Settings, sources: &mut [RawSetting], planned_b
     }
 }
 
-/// Returns the part of a budget that the resource plan divides, in bytes.
+/// Returns the part of the application's memory budget that the resource plan may divide, in bytes.
 ///
-/// Writes during a snapshot copy the map's pages. If the allocator does not measure the heap, nothing delays
-/// these writes, so the plan gets only as much memory as leaves space for a second copy of its data.
+/// Writes during a snapshot copy the map's pages. A node normally delays such writes when its heap is
+/// nearly full, but it can measure the heap only with Quorate's allocator. Without that, the budget must
+/// also have space for a second copy of the data, so the plan gets less.
 fn planned_memory(budget_bytes: u64, measures_heap: bool) -> Result<u64, ConfigError> {
     let needed = |planned: u64| {
         let copy_bytes = MemoryPlan::new(Some(planned), u64::MAX).data_bytes_max;

@@ -1,7 +1,7 @@
 //! The task that starts an embedded node, serves until it must stop, and then releases what it has used.
 //!
 //! The work is a task of its own, so that it completes even if the application drops a future or the last
-//! handle. It publishes a success only after the ports and the data directory are free.
+//! handle. The task reports a successful shutdown only after the ports and the data directory are free.
 
 use std::fs::{File, TryLockError};
 use std::net::SocketAddr;
@@ -150,7 +150,7 @@ impl Lifecycle {
         };
         server.close().await;
 
-        // If another node uses the directory, that node will keep its locks.
+        // If the directory was locked before, another node uses it and will keep its locks, so do not wait.
         if !was_locked {
             await_release(RELEASE_AFTER_FAILURE_TIMEOUT, || is_locked(&self.data_dir)).await;
         }
@@ -209,7 +209,8 @@ impl Started {
     }
 }
 
-/// Reports a failure if the task is dropped before it has a result, so that no handle waits forever.
+/// The guard of the node's task. It reports a failure if the task is dropped before it has a result, so
+/// that no handle waits forever.
 struct Task(Arc<Lifecycle>);
 
 impl Drop for Task {
@@ -233,15 +234,16 @@ impl Drop for ReleaseOnDrop {
 
 /// Waits until an essential task of the node has died, and then marks the node as failed.
 ///
-/// The binary only fails its readiness probe, so that its supervisor restarts it. An embedded node may have
-/// no probe, so its application must learn of the failure from the handle.
+/// In that case `quorate serve` only fails its readiness probe, so that its supervisor restarts it. An
+/// embedded node may have no probe, so its application must learn of the failure from the handle.
 async fn fail_after_dead_task(node: &ClusterNode) -> StopCause {
     let mut previous = None;
     loop {
         sleep(TASK_CHECK_INTERVAL).await;
         let dead = node.status().dead_tasks();
 
-        // The tasks of a replica that is being closed look dead for a moment.
+        // Fail only if two checks in a row agree, because the tasks of a replica that is being closed look
+        // dead for a moment.
         if let Some(dead) = &dead
             && previous.as_ref() == Some(dead)
         {
@@ -291,7 +293,8 @@ async fn await_release(within: Duration, is_used: impl Fn() -> bool) -> bool {
 fn is_locked(data_dir: &Path) -> bool {
     let mut files = LOCK_FILES.iter().filter_map(|name| File::open(data_dir.join(name)).ok());
     files.any(|file| match file.try_lock_shared() {
-        // Closing the file would not suffice, because a child process may have just inherited it.
+        // Unlock explicitly. Closing the file would not release the lock if a child process has just
+        // inherited the descriptor.
         Ok(()) => file.unlock().is_err(),
         Err(error) => matches!(error, TryLockError::WouldBlock),
     })

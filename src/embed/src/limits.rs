@@ -6,7 +6,8 @@ use quorate_config::limits::REQUEST_TIMEOUT_MAX;
 
 /// How long a starting node holds the requests that it cannot serve yet, counted from when it listens.
 pub(crate) const STARTUP_HOLD_MAX: Duration = Duration::from_secs(5);
-/// How long a stopping node may take to transfer its roles to other nodes while it still serves clients.
+/// How long a stopping node may take to transfer its leaderships and the Sentinel master role to other
+/// nodes while it still serves clients.
 pub(crate) const ROLE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The part of the shutdown timeout that is reserved for the node itself, after clients are drained: it
 /// transfers its leaderships, stops its groups and closes its log. At most half of the timeout.

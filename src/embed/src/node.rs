@@ -50,7 +50,8 @@ impl fmt::Debug for Node {
 
 impl Node {
     pub(crate) async fn start(settings: Settings, security: Security) -> Result<Self, NodeError> {
-        // The owner exists before the first wait, so that cancelling the start stops the node.
+        // Create the owner before the first `await`, so that cancelling the start drops it and stops the
+        // node.
         let lifecycle = Lifecycle::new(&settings.node);
         let owner = Arc::new(StopOnDrop(lifecycle.clone()));
 

@@ -1,9 +1,10 @@
-//! The steps that start and stop a node, for `quorate serve`, which does the work of a process between them.
-//! Applications use [`Builder`](crate::Builder) instead. This module exposes the inner crates, and changes
-//! with them.
+//! The steps that start and stop a node. They are public for `quorate serve`, which does the work of a
+//! process, such as setting up logging, between them. Applications use [`Builder`](crate::Builder) instead,
+//! because this module exposes the types of the inner crates, and changes with them.
 //!
 //! 1. [`complete_settings`], [`set_aside_removed_node`] and [`fit_settings`] prepare the settings.
-//! 2. [`Listeners::bind`] takes the client ports, and [`Server::listen`] reports the startup progress there.
+//! 2. [`Listeners::bind`] takes the client ports, and [`Server::listen`] reports the startup progress
+//!    there.
 //! 3. [`Server::open`] opens the data directory, and starts the node.
 //! 4. [`Server::stop_cause`] waits until the node must stop, and [`Server::shutdown`] stops it.
 

@@ -50,7 +50,8 @@ impl RespListeners {
         let mut bound = Vec::new();
         let is_from_redis =
             |raw: &RawSetting| raw.name == "resp" && matches!(raw.origin, Origin::RedisDirective(_));
-        // As in Redis, where `bind ::` admits no IPv4 client.
+        // With several addresses, or with Redis's configuration, an IPv6 address accepts only IPv6 clients.
+        // That matches Redis, where `bind ::` admits no IPv4 client.
         let is_one_family = !config.resp_others.is_empty() || config.sources.iter().any(is_from_redis);
         let bind_resp = if is_one_family { bind_one_family } else { bind };
 
@@ -61,7 +62,8 @@ impl RespListeners {
             for &(address, is_optional) in &config.resp_others {
                 match bind_resp(address) {
                     Ok(listener) => bound.push((ListenerKind::Standalone, listener)),
-                    // Clients of a taken address would reach another server.
+                    // An optional address may be unavailable, but not in use: its clients would then reach
+                    // another server.
                     Err(error) if is_optional && error.kind() != ErrorKind::AddrInUse => {
                         info!(%address, %error, "not listening on this optional address");
                     }
@@ -151,7 +153,7 @@ impl RespServing {
     }
 }
 
-/// Also resolves if the sender of the stop signal was dropped.
+/// Waits for the stop signal. Also resolves if the sender of the signal was dropped.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stop| *stop).await;
 }

@@ -46,8 +46,9 @@ fn is_command(name: &str) -> bool {
     !name.contains('|') && (command_info::by_name(name).is_some() || is_newer_command(name))
 }
 
-/// With `--auto-id`, prepares the data directory of a removed node for a new one. Returns where its files are
-/// now. The caller must then complete the loaded settings again, because the node needs a new id.
+/// With `--auto-id`, moves the files of a node that was removed from its cluster aside, so that a new node
+/// can start in the data directory. Returns where the files are now, if any were moved. The caller must
+/// then complete the loaded settings again, because the node needs a new id.
 ///
 /// # Errors
 /// If the identity file cannot be read, or the files cannot be moved.
@@ -55,7 +56,8 @@ pub fn set_aside_removed_node(config: &Config) -> anyhow::Result<Option<PathBuf>
     if config.auto_id { quorate_node::set_aside_removed_node(&config.data_dir) } else { Ok(None) }
 }
 
-/// Logs the result of [`set_aside_removed_node`]. The binary has no log yet when it moves the files.
+/// Logs the result of [`set_aside_removed_node`]. This is a separate step, because the binary has not set
+/// up logging yet when it moves the files.
 pub fn warn_set_aside(dir: &Path) {
     warn!(dir = %dir.display(), "joining as a new node; the files of the removed one can be deleted");
 }

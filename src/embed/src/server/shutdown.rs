@@ -24,7 +24,7 @@ use crate::limits::{NODE_STOP_RESERVE, ROLE_TRANSFER_TIMEOUT};
 pub enum StopCause {
     /// The owner of the node or a Redis client has requested it.
     Requested,
-    /// The same, but the node skips `--shutdown-delay`.
+    /// Like `Requested`, but the node skips `--shutdown-delay`.
     RequestedWithoutDelay,
     /// The node or one of its listeners has failed.
     Failed,
@@ -128,7 +128,7 @@ impl Server {
         other_requests: BoxFuture<'a, ()>,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            // The certificates are reloaded until the end, because the node still accepts connections.
+            // Keep the certificate watcher alive until the end, because the node still accepts connections.
             let Self { clients, budget, _certificates, .. } = self;
             node.storage().drain();
 

@@ -36,7 +36,8 @@ pub async fn report_until_ready(node: &ClusterNode) {
     }
     info!(node = node.id(), "ready to accept requests");
 
-    // The changes of the configuration are applied by then.
+    // Wait until a quorum has confirmed the stored users. Changes to this node's configuration have been
+    // applied to the cluster by then, so the warnings below compare with current values.
     while node.authenticator().awaits_first_confirmation() {
         sleep(REPORT_POLL_INTERVAL).await;
     }
@@ -55,8 +56,8 @@ pub(super) fn warn_unencrypted(config: &Config) {
     }
 }
 
-/// Warns if other machines can connect without a password. The cluster's users decide that, and not the
-/// configuration.
+/// Warns if other machines can connect without a password. That depends on the users that the cluster has
+/// stored, so the configuration alone cannot show it.
 fn warn_without_password(node: &ClusterNode) {
     let config = node.config();
     let mut open = config.unauthenticated_listeners();
@@ -75,7 +76,8 @@ fn addresses(listeners: &[(&str, SocketAddr)]) -> Option<String> {
     (!addresses.is_empty()).then(|| addresses.join(", "))
 }
 
-/// Warns if the cluster has another value than the configuration, which then has no effect.
+/// Warns if the cluster has another eviction policy or other keyspace events than this node's
+/// configuration. The configured value then has no effect.
 fn warn_of_unused_settings(node: &ClusterNode) {
     let config = node.config();
     let namespaces = node.namespaces();
