@@ -34,7 +34,8 @@ pub const REQUEST_BUCKETS_US: [u64; 11] =
 #[derive(Debug, Default)]
 pub struct RequestHistogram(PerThread<ThreadHistogram>);
 
-/// A [`Histogram`] cannot record a pipeline's requests at once.
+/// One thread's part of a `RequestHistogram`. It is not a [`Histogram`], because that type cannot record
+/// all requests of a pipeline in one call.
 #[derive(Debug, Default)]
 struct ThreadHistogram {
     counts: [AtomicU64; REQUEST_BUCKETS_US.len() + 1],

@@ -120,7 +120,8 @@ pub struct RequestContext {
     protocol: Protocol,
     trace: Option<Arc<RequestTrace>>,
     stats: RequestStats,
-    /// The request's first key. Recorded only if the protocol adapter requests it.
+    /// The request's first key. The outer `Option` is `None` unless the protocol adapter has enabled
+    /// capturing it.
     key: Option<Option<LoggedKey>>,
     client: Option<SocketAddr>,
 }
@@ -145,7 +146,8 @@ impl RequestContext {
 }
 
 tokio::task_local! {
-    /// It is boxed, because tokio moves a task-local value twice for each poll.
+    /// The context of the current request. It is boxed, because tokio moves a task-local value twice for
+    /// each poll.
     static REQUEST: Box<RefCell<RequestContext>>;
 }
 
@@ -168,7 +170,8 @@ pub async fn with_context<F: Future>(
     REQUEST.scope(Box::new(RefCell::new(request)), work.instrument(span)).await
 }
 
-/// Runs `work`, which executes one request after the other, and calls [`end_request`] after each.
+/// Runs `work` in one context that serves many requests, one after the other, such as those of a
+/// connection. `work` must call [`end_request`] after each.
 pub fn scope<F: Future>(protocol: Protocol, work: F) -> impl Future<Output = F::Output> {
     REQUEST.scope(Box::new(RefCell::new(RequestContext::new(protocol, None, false))), work)
 }

@@ -1,9 +1,9 @@
 //! Request tracing across the cluster, as spans and events that carry the request id. Their target is
-//! [`TARGET`] and their level is `debug`. `quorate log level info,quorate::request=debug` enables them; at a
-//! less verbose level none are created.
+//! [`TARGET`] and their level is `debug`. `quorate log level info,quorate::request=debug` enables them; at
+//! a less verbose level none are created.
 //!
-//! The id is sent to other nodes only for requests that are traced on this node, and only to nodes that
-//! announced support for it. The client's W3C Trace Context (`traceparent`) is sent with it.
+//! The id is sent to other nodes only for requests that are traced on this node. The client's W3C Trace
+//! Context (`traceparent`) is sent with it.
 
 use std::sync::Arc;
 
