@@ -1,4 +1,7 @@
 //! Batches: independent operations in one request, which is repeated until each has a final result.
+//!
+//! All attempts have the same idempotency key, so a repeat does not apply a write twice. The results of the
+//! responses are merged for each operation.
 
 use hyper::Method;
 use serde::{Deserialize, Serialize};
@@ -21,7 +24,8 @@ struct BatchResponse {
 /// What the responses so far say about one operation.
 struct Progress {
     result: Result<OperationResult, ClientError>,
-    /// Whether the operation is a write, and every attempt gets this result.
+    /// Whether the operation is a write whose result is final: the cluster returns the same to every
+    /// attempt.
     is_settled: bool,
 }
 

@@ -115,7 +115,8 @@ impl ProblemDetails {
             && self.problem_type() != ProblemType::OriginFailed
     }
 
-    /// Returns the outcome of the one attempt of a write that got this response. A proxy states none.
+    /// Returns the outcome of the one attempt of a write that got this response. If the response states no
+    /// outcome, as one from a proxy does, the status decides.
     pub(crate) fn attempt_outcome(&self) -> Outcome {
         let is_refused = (300..500).contains(&self.status);
         self.outcome.unwrap_or(if is_refused { Outcome::NotApplied } else { Outcome::Unknown })
@@ -191,8 +192,9 @@ impl ClientError {
         }
     }
 
-    /// Combines the error of an attempt with that of the earlier ones. A refusal says more than a missing
-    /// response, and that says more than a failed connection. An unknown outcome is never hidden.
+    /// Combines the error of an attempt with that of the earlier ones, and keeps the more informative: a
+    /// refusal before a missing response, and a missing response before a failed connection. If either
+    /// outcome is unknown, so is that of the result.
     pub(crate) fn following(self, earlier: Option<Self>) -> Self {
         let Some(earlier) = earlier else { return self };
         let is_unknown = self.outcome() == Outcome::Unknown || earlier.outcome() == Outcome::Unknown;

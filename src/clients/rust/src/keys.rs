@@ -133,8 +133,8 @@ impl Client {
     /// Invalidates all keys that have any of these tags. The time taken does not depend on the number of
     /// keys.
     ///
-    /// An invalidation is never hedged, because a late copy would remove newer values. It goes to a node that
-    /// has just responded to a probe.
+    /// Unlike other calls, an invalidation is never sent to a second node while the first is silent,
+    /// because a late copy would remove newer values. It goes to a node that has just responded to a probe.
     ///
     /// # Errors
     /// As for [`Self::put`]. If that node then stays silent, the outcome is unknown: call this again.

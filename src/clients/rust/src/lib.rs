@@ -110,8 +110,8 @@ struct BookPage;
 /// The characters to percent-encode: all except the unreserved ones of RFC 3986.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const NAMESPACE: &str = "default";
-/// The longest time for which one call waits at a node for a key or a lock. The client cannot distinguish
-/// that wait from a paused node.
+/// The longest time for which one call waits at a node for a key or a lock. It is short because the client
+/// cannot distinguish a node that waits from one that is paused.
 const NODE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a fill lease or a lock is renewed within its TTL, so that it survives a failed renewal.
 const RENEWALS_PER_TTL: u32 = 3;

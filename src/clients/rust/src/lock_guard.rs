@@ -43,7 +43,8 @@ pub struct LockGuard {
     /// The time before which the lock cannot expire. It is in the past once the lock is lost.
     valid_until: watch::Receiver<Instant>,
     stop: oneshot::Sender<()>,
-    /// The task returns the error of a renewal that the server has refused.
+    /// The background task that renews the lock. It returns the error of a renewal that the server has
+    /// refused.
     renewal: JoinHandle<Option<ClientError>>,
 }
 
@@ -157,7 +158,8 @@ impl LockGuard {
     /// TTL.
     ///
     /// # Errors
-    /// [`LockError::Lost`] if it has not, and otherwise as for [`Client::put`].
+    /// [`LockError::Lost`] if the lock has expired or has a new owner, and otherwise as for
+    /// [`Client::put`].
     pub async fn put(&self, key: impl AsRef<[u8]>, put: impl Into<Put>) -> Result<PutResult, LockError> {
         match self.client.put(key, put.into().fenced_by(&self.lock)).await {
             Err(error) if error.is_definitely(ProblemType::StaleFence) => {
@@ -207,8 +209,8 @@ async fn keep(
     };
     valid_until.send_modify(|until| *until = Instant::now().min(*until));
 
-    // The lock keeps its TTL after a refusal. The owner is notified now, but it needs time to stop its work,
-    // so the lock is not released before the guard is.
+    // After a refused renewal, the lock still lasts for the rest of its TTL. The owner has just been
+    // notified, but needs time to stop its work, so wait until the guard is released or dropped.
     if refusal.is_some() && stopped.await.is_ok() {
         return refusal;
     }

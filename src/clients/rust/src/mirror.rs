@@ -1,9 +1,12 @@
 //! Asynchronous mirroring of keys from a cluster to a [`MirrorDestination`].
 //!
-//! The mirror learns from the change feed which keys have changed, reads their current states, and delivers
-//! those. Another cluster merges states idempotently and in any order, so the mirror may crash at any time,
-//! and two mirrors may do the same work. For any other destination, the mirror delivers the states of each
-//! key in order.
+//! The mirror starts with a full copy. It then learns from the change feed which keys have changed, reads
+//! their current *states* (the value, or the fact that the key is gone), and delivers those in batches.
+//! Keys that cannot travel in a batch go to the `backlog`, which transfers them one by one.
+//!
+//! Another cluster merges states idempotently and in any order, so the mirror may crash at any time, and
+//! two mirrors may do the same work. For any other destination, the mirror delivers the states of each key
+//! in order. For that, a transfer first *claims* its key (see `claims`).
 
 mod backlog;
 mod claims;
@@ -288,7 +291,8 @@ impl<D: MirrorDestination> Mirror<D> {
         }
     }
 
-    /// Mirrors the states of these keys. If the destination rejects one, the backlog finds out which.
+    /// Mirrors the states of these keys. If the destination rejects one of them, the unfinished keys go to
+    /// the backlog, which sends them one by one and so finds the culprit.
     async fn mirror_keys(&self, mut keys: KeyBatch, only_removed: bool) -> Result<(), D::Error> {
         let _claim = (!D::RESOLVES_CONFLICTS).then(|| {
             let (claim, busy) = self.claims.claim_free(&mut keys);

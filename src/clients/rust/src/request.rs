@@ -19,12 +19,13 @@ const NODE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The slowest upload that is not mistaken for silence.
 const UPLOAD_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// How the attempts of a call are spread over the endpoints.
+/// How the attempts (HTTP requests) of one call are spread over the endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Delivery {
     /// The endpoints are tried one after another, and each at most once.
     OnePass,
-    /// The request is hedged, and retried until the deadline.
+    /// The request is retried until the deadline. It is also *hedged*: if its attempts are silent for too
+    /// long, another is sent without waiting for them to fail.
     Hedged,
     /// The request is sent once, to this endpoint, which has `node_timeout` to serve it.
     Pinned { endpoint: String, node_timeout: Duration },
@@ -32,9 +33,9 @@ pub(crate) enum Delivery {
 
 /// One request to the HTTP API, for the routes that [`Client`](crate::Client) has no method for.
 ///
-/// The client cannot know what such a request does, or how long it takes, so it never hedges it. It tries
-/// the endpoints one after another, and each at most once. A write that may have been applied goes to the
-/// next endpoint only if it is [idempotent](Self::idempotent).
+/// The client cannot know what such a request does, or how long it takes, so it never sends a second copy
+/// while the first is in flight. It tries the endpoints one after another, and each at most once. A write
+/// that may have been applied goes to the next endpoint only if it is [idempotent](Self::idempotent).
 #[derive(Debug, Clone)]
 pub struct ApiRequest {
     method: Method,
@@ -135,7 +136,7 @@ impl ApiRequest {
         Self { has_idempotency_key: self.is_write, ..self.hedged() }
     }
 
-    /// Lets the node wait for this long, in addition to the timeout.
+    /// Lets the node wait this long for a key or a lock before it responds, in addition to the timeout.
     pub(crate) fn waiting(self, wait: Duration) -> Self {
         if wait.is_zero() {
             return self;
@@ -152,7 +153,8 @@ impl ApiRequest {
         self.wait + Duration::from_millis(self.body.len() as u64 * 1000 / UPLOAD_BYTES_PER_SECOND)
     }
 
-    /// Returns whether the route belongs to the API proper. The others take no timeout.
+    /// Returns whether the route is under `/v1/`. The others, such as `/readyz`, take no `timeout`
+    /// parameter.
     fn is_versioned(&self) -> bool {
         self.path.starts_with("/v1/")
     }

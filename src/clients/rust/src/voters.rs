@@ -107,8 +107,8 @@ fn voters_path(group: u32) -> String {
     format!("/v1/cluster/groups/{group}/voters")
 }
 
-/// Returns the error of a failed operation. It arrives in a successful response, so it has no status of its
-/// own, and gets that of a conflict.
+/// Returns the error of a failed operation. That error arrives in the body of a successful response, so it
+/// has no HTTP status of its own, and gets 409 (Conflict).
 fn failure(error: OperationError, endpoint: String) -> ClientError {
     ClientError::Rejected(Box::new(ProblemDetails {
         status: 409,

@@ -1,5 +1,10 @@
 //! The client side of the change feed (`docs/guides/change-data-capture.md`). If a connection breaks, the
 //! stream resumes from its cursor on the next node.
+//!
+//! The feed arrives as server-sent events, and the id of the latest event is the *cursor*. Periodic
+//! *progress events* state up to which time all changes have been sent, from which the stream computes its
+//! staleness. The node leaves large values out of their events, so the stream reads those with separate
+//! requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,14 +34,15 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(20);
 const CLOCK_DRIFT_PARTS: u64 = 100;
 /// How late a progress event may be before the connection counts as dead.
 const SILENCE_MAX: Duration = Duration::from_millis(1500);
-/// If a node reports a greater age than this for as long, it counts as cut off from the cluster.
+/// If a node's progress events report a staleness above this limit, and keep doing so for this long, the
+/// node counts as cut off from the cluster.
 const AGE_MAX: Duration = Duration::from_secs(2);
 /// The timeout for reading a value that was too large for its event.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often reading such a value may end without a complete response before its event is delivered without
 /// it.
 const FETCH_FAILURES_MAX: usize = 3;
-/// The most keys for which a stream remembers that it has read a version ahead of its events.
+/// The maximum number of keys in `ChangeStream::ahead`.
 const KEYS_AHEAD_MAX: usize = 1024;
 const NS_PER_MS: u64 = 1_000_000;
 
@@ -47,8 +53,8 @@ pub struct WatchOptions {
     pub prefix: String,
     /// Whether events include the entry. The stream reads a large value with a separate request.
     pub values: bool,
-    /// The interval of progress events, which confirm that no change is missing. At least 100 ms, and
-    /// 500 ms by default. A node that is silent for 1.5 s longer than this is replaced.
+    /// The interval of progress events, which confirm that no change is missing. At least 100 ms, and 500
+    /// ms by default. If a node is silent for 1.5 s longer than this, the stream moves to another node.
     pub progress: Duration,
     /// The position to resume from, as returned by [`Watch::cursor`](crate::Watch::cursor). `None`: start
     /// now.
@@ -157,8 +163,8 @@ pub struct ChangeStream {
     caught_up_ns: Option<u64>,
     /// The next event, if its large value must still be read. The cursor is before it.
     unfetched: Option<RawEvent>,
-    /// The versions of large values that were newer than their event. Earlier events of these keys need no
-    /// read.
+    /// For each key whose large value turned out to be newer than its event, the version that was read. The
+    /// key's events with lower versions are outdated, so their values are not read.
     ahead: BTreeMap<Bytes, u64>,
 }
 
@@ -279,8 +285,8 @@ impl ChangeStream {
         Some(event)
     }
 
-    /// Gives an event the data that it would have had with a small value. Leaves it unchanged if the value
-    /// cannot be read over HTTP.
+    /// Reads the large value that the node left out of an event, and puts it into the event's data. Leaves
+    /// the event unchanged if the value cannot be read over HTTP.
     async fn fetch_value(&mut self, event: &mut RawEvent) -> Result<(), ClientError> {
         let ReceivedChange { version, time_ms, .. } = event.parse()?;
         let key = event.key()?;
@@ -312,7 +318,8 @@ impl ChangeStream {
             }
         }
 
-        // The key has changed again, and that event follows.
+        // The key has changed again, and the event for that change follows. Deliver this one without a
+        // value.
         event.data = event.data.replace(LARGE_FIELD, "");
         Ok(())
     }
@@ -377,8 +384,8 @@ impl ChangeStream {
         }
     }
 
-    /// Opens a connection. Without a cursor, it also waits for the first one, because a stream that broke
-    /// before that could not be resumed without a gap.
+    /// Opens a connection. If the stream has no cursor yet, this also waits for the first event with a
+    /// cursor, because a stream that broke before that could not be resumed without a gap.
     async fn connect(&mut self) -> Result<(), ClientError> {
         let deadline = after(self.client.timeout);
         loop {
@@ -454,7 +461,8 @@ impl EventConnection {
             }
             Ok(None) => false,
             _ => {
-                // A failure counts against the endpoint even at the end of the stream's lifetime.
+                // Postpone `ends_at`, so that `abandon_connection` avoids the endpoint even if the stream's
+                // lifetime was over.
                 self.ends_at = after(CONNECTION_LIFETIME);
                 false
             }

@@ -44,8 +44,9 @@ impl fmt::Debug for Watch {
 }
 
 impl Client {
-    /// Watches keys. The stream has every change that is made after this returns. If the cluster no longer
-    /// has the changes that it must resume from, it has a [`ChangeEvent::Reset`] instead.
+    /// Watches keys. The stream delivers every change that is made after this returns. If the cluster no
+    /// longer has the changes that the stream must resume from, it delivers a [`ChangeEvent::Reset`]
+    /// instead.
     ///
     /// ```no_run
     /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {

@@ -1,4 +1,6 @@
-//! The requests that only the drivers of HTTP clients execute.
+//! The scenario requests that only the drivers of HTTP clients execute, such as key operations, batches and
+//! watches. Each is translated to a call of this client. `main.rs` has the requests that the drivers of
+//! Redis clients execute too.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,8 @@
-//! Runs this client in the scenarios that all clients share. `cluster-tests/python/compat/packages` sends it
-//! one JSON request per line, and is also the origin that it loads from.
+//! A driver that runs this client in the test scenarios that the clients for all languages share.
+//!
+//! The test suite in `cluster-tests/python/compat/packages` starts this program, sends it one JSON request
+//! per line, and reads one JSON reply for each. The suite also acts as the origin, the service from which
+//! the cache loads missing values.
 
 #![expect(clippy::print_stdout, reason = "the replies are the output of this program")]
 
@@ -22,7 +25,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::RwLock;
 
-/// Longer than any scenario blocks a load.
+/// The timeout of a request to the origin. It is longer than any scenario blocks a load.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
 const HIT_COST_ROUNDS: usize = 10;
 
@@ -92,7 +95,7 @@ const SHARED_OPS: [&str; 10] = [
     "await_lost",
     "unlock",
 ];
-/// The other requests and operations whose errors have no outcome.
+/// The read requests and operations. Their errors have no outcome.
 const READ_OPS: [&str; 6] = ["get", "kv_get", "kv_scan", "watch", "watch_next", "voters"];
 
 /// An error in the driver's protocol.

@@ -1,5 +1,6 @@
-//! A circuit breaker (Nygard, "Release It!"), with which calls that fail open stop waiting for an unavailable
-//! cache.
+//! A circuit breaker (Nygard, "Release It!") for a `Cache` that *fails open*, which means that it loads
+//! from the origin if the cluster is unavailable. While the breaker is open, calls do so at once instead of
+//! waiting for their requests to fail.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::{ApiRequest, Client, ClientError};
 
-/// It opens after this many failures in a row.
+/// The breaker opens after this many failures in a row.
 const FAILURES_MAX: u32 = 3;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -31,7 +32,8 @@ impl CircuitBreaker {
         };
     }
 
-    /// Returns whether the latest requests have failed. It then probes the cache in the background.
+    /// Returns whether the breaker is open, because the latest requests have failed. If so, this also
+    /// probes the cluster in the background, and a successful probe closes the breaker.
     pub(super) fn is_open(self: &Arc<Self>, client: &Client) -> bool {
         if *self.failures.lock() < FAILURES_MAX {
             return false;

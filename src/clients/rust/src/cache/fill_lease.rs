@@ -1,5 +1,8 @@
-//! The right to load a key: acquired by a read that misses, renewed during the load, and ended by a fill or a
-//! release.
+//! The client's side of a *fill lease*: the exclusive right to load one missing key from the origin.
+//!
+//! A read that misses acquires the lease (`look_up`). A background task renews it during the load. It ends
+//! when the loaded value is stored (a *fill*), or when it is released. The other callers in this process
+//! wait for the load through the key's *flight* (see `flights`), to which the lease reports the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +22,8 @@ use crate::{
     ApiRequest, Client, ClientError, EntryValue, FetchedEntry, Put, RENEWALS_PER_TTL, after, headers, millis,
 };
 
-/// How long a read that requests the lease may be silent after its wait, before the lookup starts again.
+/// How long the node may take to respond to a request for the lease, in addition to the wait that the
+/// request allows. After that, the lookup starts again.
 const FILL_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of a read that requests the fill lease.
@@ -41,8 +45,8 @@ pub(super) struct Cached {
     pub(super) version: Option<u64>,
 }
 
-/// The durations of the same names in [`super::Cache`], and how long the server waits for another caller's
-/// load.
+/// The timing of a lookup. `lease`, `load_max` and `refresh` are the options of [`super::Cache`] with those
+/// names. `wait` is how long the server waits for another caller's load.
 #[derive(Clone, Copy)]
 pub(super) struct Times {
     pub(super) lease: Duration,
@@ -59,8 +63,9 @@ impl From<FetchedEntry> for Cached {
 
 /// Reads a key, and requests its fill lease if it is missing or due for a refresh.
 ///
-/// A request for the lease cannot be hedged, because the losing copy would keep the lease. An ordinary hedged
-/// read therefore comes first, which also finds a node that responds.
+/// A request for the lease cannot be hedged (also sent to a second node if the first is slow), because the
+/// copy whose response is discarded could get the lease and keep it. An ordinary hedged read therefore
+/// comes first. It also finds a node that responds, and the request for the lease goes only to that node.
 pub(super) async fn look_up(
     client: &Client,
     flights: &Arc<Flights>,
@@ -149,7 +154,8 @@ struct Grant {
 }
 
 impl FillLease {
-    /// Stores a loaded value. That the lease was revoked or the cache is unavailable is not an error.
+    /// Stores a loaded value. If the lease was revoked or the cache is unavailable, the value may not be
+    /// stored, but that is not an error.
     pub(super) async fn fill(self, value: Bytes, put: &Put) -> Result<(), ClientError> {
         self.store(&put.body()?, Some(value)).await
     }
@@ -232,8 +238,8 @@ impl Grant {
         self.flights.take(&self.key, self.token)
     }
 
-    /// Returns a request with the fill token. It cannot take effect after the lease has ended, so it may be
-    /// hedged without an idempotency key.
+    /// Returns a request with the fill token. The cluster rejects such a request once the lease has ended,
+    /// so it may be sent to several nodes without an idempotency key.
     fn request(&self, method: Method) -> ApiRequest {
         let request = ApiRequest::for_key(method, &self.client.namespace, self.key.as_bytes(), "");
         request.header(headers::FILL, self.token.to_string()).hedged()

@@ -1,8 +1,13 @@
-//! Request coalescing: the callers of one process that wait for the same key share a flight.
+//! Request coalescing: the callers of one process that wait for the same missing key share a *flight*, so
+//! that only one of them sends requests.
 //!
-//! A caller may join after an invalidation that has made the running load outdated. It may therefore use the
-//! result only if the cluster accepted a fill that was sent after it joined. To ensure that order, the
-//! loading caller takes the flight out of the table before it sends the fill.
+//! That caller either loads the key from the origin, or is a *watcher*, which waits at the server for
+//! another process's load. The other callers are *joiners*, and wait for the flight's result.
+//!
+//! A caller may join after an invalidation that has made the running load outdated. A joiner may therefore
+//! use the result only if the cluster accepted a fill (the write of the loaded value) that was sent after
+//! it joined. To ensure that order, the loading caller takes the flight out of the table before it sends
+//! the fill.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +31,7 @@ pub(super) struct Flights(Mutex<BTreeMap<String, Flight>>);
 #[derive(Debug, Default)]
 pub(super) struct Flight {
     result: watch::Sender<Option<FlightResult>>,
-    /// The token of the latest load in this process, or `None` while only a watcher waits for another
+    /// The fill token of the latest load in this process, or `None` while only a watcher waits for another
     /// process.
     token: Option<u64>,
 }
@@ -41,7 +46,8 @@ pub(super) enum Role<'a> {
 
 pub(super) struct Joiner(watch::Receiver<Option<FlightResult>>);
 
-/// Ends its flight when it is dropped, unless a load has taken the flight over.
+/// The caller that waits at the server for a key. Dropping it ends its flight, unless a load in this
+/// process has claimed the flight meanwhile.
 pub(super) struct Watcher<'a> {
     flights: &'a Flights,
     key: &'a str,
@@ -58,8 +64,8 @@ impl Flights {
         Role::Watcher(Watcher { flights: self, key, result })
     }
 
-    /// Gives the key's flight to the load with this token. An earlier load has lost its lease, since tokens
-    /// grow.
+    /// Gives the key's flight to the load with this fill token. Tokens increase, so a load with a lower
+    /// token has lost its lease.
     pub(super) fn begin_load(&self, key: &str, token: u64) {
         let mut all = self.0.lock();
         let flight = all.entry(key.to_owned()).or_default();
@@ -86,7 +92,7 @@ impl Joiner {
 }
 
 impl Watcher<'_> {
-    /// Returns the message of the load that took the flight over, if it has failed.
+    /// Returns the error message if a load in this process has claimed the flight and has failed.
     pub(super) fn failure(&self) -> Option<String> {
         match &*self.result.borrow() {
             Some(FlightResult::Failed(message)) => Some(message.clone()),

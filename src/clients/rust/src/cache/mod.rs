@@ -1,8 +1,9 @@
-//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and the
-//! others wait.
+//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and
+//! the others wait.
 //!
-//! A fill lease elects that caller in the cluster, and a flight lets the other callers of this process wait
-//! for it without requests of their own. The packages for Python and Node.js follow the same steps.
+//! The cluster selects that caller by granting it a *fill lease*, the exclusive right to load the key.
+//! Within this process, the waiting callers share a *flight*, so that they need no requests of their own.
+//! The packages for Python and Node.js follow the same steps.
 
 mod circuit_breaker;
 mod fill_lease;
@@ -54,7 +55,8 @@ pub enum LoadError<E> {
         /// How long this caller waited.
         wait: Duration,
     },
-    /// The loader has returned a key that it was not given. A result by id would make every key absent.
+    /// The loader has returned a key that it was not given. This is an error because a loader that returns,
+    /// say, database ids instead of cache keys would otherwise get every key cached as absent.
     #[error("the loader returned the key {0:?}, which it was not given")]
     UnrequestedKey(String),
     /// A loaded value could not be serialised, or not deserialised again.
@@ -112,7 +114,8 @@ impl fmt::Debug for TagsOf {
 /// A key that this caller loads.
 struct Load {
     key: String,
-    /// `None` if the cache is unavailable.
+    /// `None` if the loaded value is not to be stored, because the cache is unavailable or its value cannot
+    /// be deserialized.
     lease: Option<FillLease>,
     /// The value that is being refreshed.
     cached: Option<Bytes>,
@@ -158,8 +161,8 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.tags = Some(TagsOf(Arc::new(tags))))
     }
 
-    /// Enables refresh-ahead: in this last part of a value's TTL, one caller loads it again, while the others
-    /// get the cached value. So does that caller if its loader fails.
+    /// Enables refresh-ahead: during the last `window` of a value's TTL, one caller loads the value again,
+    /// while the others get the cached value. If that load fails, its caller gets the cached value too.
     pub fn refresh(&self, window: Duration) -> Self {
         self.with(|options| options.refresh = window)
     }
@@ -181,9 +184,9 @@ impl<S: Clone> Cache<S> {
         self.with(|options| options.load_max = load_max)
     }
 
-    /// Chooses whether a caller runs its loader if the cache is unavailable. It then stores nothing. The
-    /// default is an error. After three failures in a row, it does so without waiting for the cache, until a
-    /// probe succeeds.
+    /// Chooses whether a caller runs its loader if the cache is unavailable, without storing the result. By
+    /// default, the call fails instead. With this option, after three failures in a row, callers run their
+    /// loaders without waiting for the cache, until a background probe succeeds.
     pub fn fail_open(&self, fail_open: bool) -> Self {
         self.with(|options| options.fail_open = fail_open)
     }
@@ -228,9 +231,9 @@ impl<S> Cache<S> {
         Ok(self.get_or_load_many([key], load_one).await?.into_values().next())
     }
 
-    /// Like [`Self::get_or_load`] for several keys. `load` receives the missing keys. Both it and the result
-    /// leave out the keys that the origin does not have. It is called once for every 500 keys, and again for
-    /// keys whose load another caller has abandoned.
+    /// Like [`Self::get_or_load`] for several keys. `load` receives the missing keys. Its result, and the
+    /// result of this method, leave out the keys that the origin does not have. `load` is called once for
+    /// every 500 keys, and again for keys whose load another caller has abandoned.
     ///
     /// # Errors
     /// See [`LoadError`].
@@ -325,7 +328,8 @@ impl<S> Cache<S> {
         Ok(found)
     }
 
-    /// Reports a value that is not a `T`, which then counts as a miss.
+    /// Deserializes a cached value. If it is not a `T`, logs a warning and returns `None`, so it counts as
+    /// a miss.
     fn deserialize_cached<T>(&self, key: &str, bytes: &[u8]) -> Option<T>
     where
         S: Serializer<T>,

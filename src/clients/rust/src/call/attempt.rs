@@ -1,4 +1,5 @@
-//! One attempt: a single HTTP request to one endpoint.
+//! One attempt of a call: a single HTTP request to one endpoint. The module `attempts` decides when and
+//! where to send them.
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;

@@ -1,5 +1,14 @@
 //! The loop of a call: it chooses endpoints, sends retries and hedges, and combines the outcomes of its
 //! attempts.
+//!
+//! A *call* is one operation of the application, and an *attempt* is one HTTP request for it. A *retry*
+//! follows a failed attempt. A *hedge* is sent while earlier attempts are still in flight, because they
+//! have been silent for the hedge delay. The client's hedge budget limits how many are sent. An attempt
+//! *settles* the call if its response is the final result: a success, a miss, or the stored result of an
+//! idempotent write.
+//!
+//! The request's `Delivery` selects the behaviour: `Hedged` does all of this, `OnePass` tries each endpoint
+//! at most once, and `Pinned` makes a single attempt at one endpoint.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -24,9 +33,9 @@ use crate::{
 };
 
 const IN_FLIGHT_MAX: usize = 8;
-/// How often a call that is due for a hedge checks an empty budget.
+/// How often a call that is due for a hedge checks the hedge budget again while that is exhausted.
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a write stays valid after its deadline.
+/// How long the cluster still accepts the attempts of an idempotent write after the call's deadline.
 const VALIDITY_MARGIN: Duration = Duration::from_secs(2);
 /// How much longer than the node's own timeout an unhedged write waits for the node to report its outcome.
 const WRITE_GRACE: Duration = Duration::from_millis(500);
@@ -64,7 +73,8 @@ pub(crate) struct Call<'a> {
     has_unknown_attempt: bool,
 }
 
-/// The headers that make all attempts of a write one request to the cluster.
+/// The idempotency key of a write, and the cluster time until which it is valid. All attempts send both as
+/// headers, so the cluster applies the write at most once.
 struct Identity {
     key: u128,
     valid_until_ms: Option<u64>,
@@ -94,7 +104,7 @@ enum Next {
     Regular { backoff_until: Instant },
     /// A hedge, once the attempts in flight have been silent for long enough.
     Hedge,
-    /// None. The call waits for the attempts in flight, at most until its deadline.
+    /// No further attempt. The call waits for the attempts in flight, at most until its deadline.
     Nothing,
 }
 
@@ -435,7 +445,7 @@ impl<'a> Call<'a> {
         self.plan_retry();
     }
 
-    /// Handles a refusal that describes only its own attempt.
+    /// Handles a refusal that is not a stored result, so it says nothing about the call's other attempts.
     fn handle_refusal(&mut self, problem: ProblemDetails) {
         self.has_unknown_attempt |= problem.outcome == Some(Outcome::Unknown);
 
@@ -457,8 +467,9 @@ impl<'a> Call<'a> {
         self.next = Next::Nothing;
     }
 
-    /// Starts the call again, once, if its only attempt had expired before it was sent. The client's clock
-    /// has then stood still, and no node can have executed that attempt.
+    /// Starts the call again, once, if the validity of its only attempt had ended before the attempt was
+    /// sent. That happens if the client's clock has stood still, so that its estimate of the cluster time
+    /// is too low. No node can have executed such an attempt, so a new idempotency key is safe.
     fn restart_if_sent_expired(
         &mut self,
         problem: &ProblemDetails,
@@ -542,7 +553,7 @@ impl Identity {
     }
 }
 
-/// Returns when a call counts as silent.
+/// Returns the time from which the attempts of a call count as silent, so that a hedge is due.
 fn after_silence(last_activity: Instant, client: &Client, request: &ApiRequest) -> Instant {
     last_activity + client.hedge_delay + request.expected_silence()
 }

@@ -1,4 +1,6 @@
-//! The client's estimate of the cluster time, which does not depend on its own wall clock.
+//! The client's estimate of the *cluster time*, the replicated clock in which an idempotent write states
+//! how long it is valid. The estimate comes from a response header and the monotonic clock, so it does not
+//! depend on the client's wall clock.
 
 use std::time::Duration;
 
@@ -7,11 +9,12 @@ use tokio::time::Instant;
 
 use crate::millis;
 
-/// A slower response says too little about when its node read the time.
+/// The time in a response that took longer than this is too imprecise to replace an existing estimate.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// The latest cluster time in Unix ms, and when the request that returned it was sent. The node read the time
-/// later than that, so the estimate errs towards a longer validity.
+/// The latest cluster time in Unix ms, and when the request that returned it was sent. The node read its
+/// clock after that instant, so the estimate is slightly ahead, and writes stay valid a little longer than
+/// intended.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterClock(Mutex<Option<(u64, Instant)>>);
 

@@ -1,4 +1,9 @@
-//! The limit on hedges, which keeps a slow cluster from getting twice the load.
+//! The limit on hedges, which keeps a slow cluster from getting twice the load. A *hedge* is an extra
+//! attempt that a call sends because its earlier attempts are silent.
+//!
+//! The budget is kept as a debt: each hedge adds to it, and each call repays a little. Hedges are allowed
+//! until the debt reaches the *burst* size. Beyond that, a call that is running out of time may still
+//! *overdraw* the budget, at a low rate.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Calls: how one operation of the application becomes attempts at several endpoints. The rules are in
-//! `docs/reference/http-clients.md`.
+//! Calls: how one operation of the application (a *call*) becomes HTTP requests (*attempts*) at several
+//! endpoints. A call retries after a failure. If its attempts are silent, it may also *hedge*: send another
+//! without waiting for them to fail. The rules are in `docs/reference/http-clients.md`.
 //!
 //! This file has the entry points. [`attempts`] has the loop that all of them run.
 
@@ -25,7 +26,8 @@ pub(crate) use self::hedge_budget::HedgeBudget;
 use crate::request::Delivery;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
 
-/// The longest timeout of a write. The cluster refuses a validity of more than ten minutes.
+/// The longest timeout of a write with an idempotency key. Such a write states how long it is valid, and
+/// the cluster refuses more than ten minutes.
 const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(9 * 60);
 
 impl Client {
@@ -62,7 +64,8 @@ impl Client {
         Ok(self.begin(request, Expect::Body).await?.next_json().await?.0)
     }
 
-    /// Prepares a call. If it needs the cluster time and the client has none, this probes for it.
+    /// Prepares a call. A write with an idempotency key states its validity in cluster time, so if the
+    /// client has no estimate of that time yet, this first requests it with a probe of `/readyz`.
     pub(crate) async fn begin<'a>(
         &'a self,
         request: &'a ApiRequest,
@@ -77,9 +80,9 @@ impl Client {
         if request.has_idempotency_key && self.shared.clock.time_ms_at(deadline).is_none() {
             match self.probe(request, request.delivery.clone(), deadline).await {
                 Ok(_) => {}
-                // Send the write although the probe was refused, because its own refusal is more specific,
-                // such as that the cluster has not been bootstrapped. If it succeeds instead, its idempotency
-                // record has the default TTL.
+                // Send the write although the probe was refused, because the refusal of the write is more
+                // specific, such as that the cluster has not been bootstrapped. If the write succeeds
+                // instead, its idempotency record has the default TTL.
                 Err(ClientError::Rejected(_)) if request.delivery == Delivery::OnePass => {}
                 Err(error) => return Err(error),
             }
@@ -105,8 +108,9 @@ impl Client {
         Ok(call.next_success().await?.0.endpoint)
     }
 
-    /// Sends a write that must not be hedged to a node that has just responded to a probe. After a transient
-    /// failure it starts again, if the write is idempotent or was not applied.
+    /// Sends a write that must not be hedged. To avoid a silent node, it first sends a hedged probe, and
+    /// then sends the write to the node that has responded. After a transient failure it starts again, if
+    /// the write is idempotent or was not applied.
     pub(crate) async fn call_unhedged(
         &self,
         request: &ApiRequest,

@@ -1,8 +1,10 @@
-//! Mirrors keys one by one, apart from the batches of small keys: large values, the keys of a rejected batch,
-//! and keys that changed while an earlier state was on its way to a destination that needs them in order.
+//! The mirror's backlog, which transfers keys one by one instead of in batches. It takes:
+//! - large values;
+//! - the keys of a rejected batch;
+//! - keys that changed while an earlier state was on its way to a destination that needs them in order.
 //!
 //! The backlog is a set, so a key that changes many times during its transfer is sent only once more. The
-//! mirror's cursor is saved only when all keys that changed before it have been sent.
+//! mirror's cursor in the change feed is saved only when all keys that changed before it have been sent.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! The interface between a mirror and the store that it writes to.
 //!
-//! Key states have an internal format of the server, which this library passes on without decoding it.
+//! The mirror passes on the *state* of each changed key: its current value, or the fact that it is gone.
+//! States have an internal format of the server, which this library passes on without decoding it.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -109,13 +110,14 @@ pub struct MergedStates {
 pub struct KeyStates {
     /// The states, as the source has encoded them.
     pub encoded: Bytes,
-    /// The keys that do not exist at the source unless `encoded` has an entry for them.
+    /// The keys that were read. One that has no entry in `encoded` does not exist at the source.
     pub keys: Vec<Bytes>,
     /// The source read the states between these two times of the local wall clock, in Unix ms.
     pub read_ms: RangeInclusive<u64>,
 }
 
-/// The state of one key, which arrives in parts of limited size. There are none if the key does not exist.
+/// The state of one key, which arrives in parts of limited size. There are no parts if the key does not
+/// exist.
 #[derive(Debug)]
 pub struct StateParts {
     /// The key.

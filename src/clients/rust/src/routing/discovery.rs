@@ -1,4 +1,8 @@
-//! Discovery: reads the topology in the background, and verifies that its addresses belong to the cluster.
+//! Discovery: reads the cluster's topology (its nodes, groups and slots) in the background, so that calls
+//! can go to a replica of their key.
+//!
+//! Another process may listen at an advertised address. So before the client sends its token or any call
+//! there, it verifies that the address responds with the id of this cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,7 +81,8 @@ impl Client {
         join_all(unverified.into_iter().map(|url| self.verify(url, &cluster_id))).await;
     }
 
-    /// Admits a discovered address if it shows the cluster's id. The request has no token.
+    /// Marks a discovered address as verified if its response has the cluster's id. The request has no
+    /// token, because the address is not trusted yet.
     async fn verify(&self, url: Arc<str>, cluster_id: &HeaderValue) {
         let read_id = async {
             let request = ApiRequest::new(Method::GET, "/readyz").to_http(&url, VERIFY_TIMEOUT).ok()?;

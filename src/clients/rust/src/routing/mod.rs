@@ -1,4 +1,7 @@
-//! The endpoints of a client: which ones it may use, in which order, and which ones it avoids at present.
+//! The endpoints of a client: which ones it may use, and in which order a call tries them.
+//!
+//! They are the configured addresses and, with discovery, the verified addresses of the other nodes. An
+//! endpoint that has just failed or been silent is *avoided*: for a few seconds it is the last choice.
 
 mod discovery;
 mod topology;
@@ -21,7 +24,8 @@ const AVOIDANCE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub(crate) url: Arc<str>,
-    /// The id that the requests to a discovered address must state.
+    /// The cluster id that requests to a discovered address send in a header, so that another cluster at
+    /// that address refuses them. `None` for a configured address.
     pub(crate) cluster_id: Option<HeaderValue>,
     pub(crate) is_avoided: bool,
 }
@@ -59,8 +63,8 @@ impl Endpoints {
         state.schedule.hasten();
     }
 
-    /// Avoids an endpoint at which another process may listen by now. If it is a discovered address, it must
-    /// show the cluster's id again.
+    /// Avoids an endpoint whose connection has failed. Another process may listen there by now, so a
+    /// discovered address must be verified again before it is used.
     pub(crate) fn report_broken(&self, url: &str) {
         self.avoid(url);
         self.state.lock().verified.remove(url);
