@@ -33,7 +33,7 @@ const CASES: [Case; 12] = [
     Case(100_000, 32, false),
     Case(100_000, 32, true),
 ];
-/// The medium-sized cases, used for the other workload mixes.
+/// The medium-sized cases, used for every workload mix except the register.
 const MIDDLE: [Case; 2] = [Case(10_000, 32, false), Case(10_000, 32, true)];
 
 fn main() {

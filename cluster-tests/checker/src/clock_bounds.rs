@@ -1,4 +1,8 @@
-//! Checker parameters: how far group time may deviate from real time under Quorate's documented guarantees.
+//! How far a key's expiry may deviate from real time before the checker reports a violation.
+//!
+//! Keys expire by group time, the replicated clock of their Raft group. That clock drifts with the leader's
+//! clock and shifts slightly at a failover, so a test chooses the tolerances that fit the faults which it
+//! injects.
 
 /// How far expiry may deviate from real time. A limit of `None` is not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,7 +18,7 @@ pub struct Tolerances {
 }
 
 impl Tolerances {
-    /// Checks group time only. For runs with clock jumps.
+    /// Checks expiry only against group time, not against real time. For test runs with clock jumps.
     pub const NONE: Self = Self { early_ms: None, late_ms: None, drift_divisor: 5 };
 
     /// The documented limits for steady clocks: leases assume at most 20% drift, and a failover shifts group

@@ -1,7 +1,9 @@
-//! Reads public histories with known verdicts, to verify that the checker agrees with other checkers.
+//! Reads public histories, to verify that this checker agrees with other checkers. A public history is test
+//! data of another project, whose verdict (linearizable or not) is known.
 //!
-//! A directory of them contains `verdicts.tsv` (file, model, whether it is linearizable, …) and the files it
-//! lists. The model defines the register's initial value and the meaning of a failed compare-and-set.
+//! A directory of such histories contains `verdicts.tsv` (file, model, whether it is linearizable, …) and
+//! the files it lists. The model defines the register's initial value and the meaning of a failed
+//! compare-and-set.
 
 use std::fs;
 use std::path::Path;
@@ -91,7 +93,8 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<Operation>> {
     text.lines().map(|line| serde_json::from_str::<Line>(line)?.into_operation()).collect()
 }
 
-/// Some histories write their initial values just before time 0.
+/// Added to all times to make them non-negative, because some histories write their initial values just
+/// before time 0.
 const EPOCH_SHIFT_NS: i64 = 1000;
 
 impl Line {

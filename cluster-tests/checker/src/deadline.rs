@@ -1,7 +1,10 @@
-//! Tracks the possible range of a key's expiry time, and of the group time at which an operation took effect.
+//! Tracks the possible range of a key's expiry time (`Deadline`), and of the group time at which an
+//! operation took effect (`EffectTime`). The register model uses both to decide whether a key may have
+//! expired. Group time is the replicated clock of the key's Raft group, which alone determines expiry.
 //!
 //! An operation with an unknown outcome reports no time, so an expiry time that it set is only known as a
-//! range. The range is exact: every result that depends on the expiry time either narrows or contradicts it.
+//! range. The range is exact: every result that depends on the expiry time either narrows or contradicts
+//! it.
 
 use std::fmt;
 
@@ -65,8 +68,8 @@ pub(crate) enum Deadline {
 }
 
 impl Deadline {
-    /// The expiry time of a key written at `when`, with group time at least `now`, and before the `previous`
-    /// expiry time passed.
+    /// Returns the expiry time that a write with this TTL sets. The write took effect at `when`, not before
+    /// group time `now`, and before the `previous` expiry time had passed.
     pub(crate) fn set(ttl: Option<u64>, when: EffectTime, now: u64, previous: Self) -> Self {
         let Some(ttl) = ttl else { return Self::Never };
         let low = now.saturating_add(ttl);
@@ -83,8 +86,8 @@ impl Deadline {
         Self::Within { low: at, high: Some(at), ttl: None }
     }
 
-    /// Narrows the range given that group time is at most `latest`, so the earlier write was no later than
-    /// that.
+    /// Narrows the range given that group time is now at most `latest`. The write that set the expiry time
+    /// came earlier, so the key expires no later than `latest` plus the TTL.
     pub(crate) fn capped(self, latest: Option<u64>) -> Self {
         match (self, latest) {
             (Self::Within { low, high, ttl: Some(ttl) }, Some(latest)) => {
@@ -96,7 +99,8 @@ impl Deadline {
         }
     }
 
-    /// The earliest possible group time of the write, in ms.
+    /// The earliest possible group time of the write that set this expiry time, in ms. 0 if nothing can be
+    /// inferred.
     pub(crate) fn earliest_write_ms(self) -> u64 {
         match self {
             Self::Within { low, ttl: Some(ttl), .. } => low.saturating_sub(ttl),

@@ -1,18 +1,20 @@
-//! Checks the failover promise: a leader change causes a pause, and no unknown outcome.
+//! Checks the failover promise: clients experience a leader change as a pause, and not as a write with an
+//! unknown outcome.
 //!
-//! The promise holds while the client's node reaches a working majority within the request timeout. A history
-//! does not show that, so the caller describes its faults as [`Impairment`]s. If the client's node does not
-//! fail, an unknown outcome is a violation in two cases:
+//! The promise holds while the client's node reaches a working majority within the request timeout. A
+//! history does not show whether that was so. The caller (the simulator or the harness) therefore describes
+//! the faults that it injected as [`Impairment`]s in a `Timeline`, which then checks the requests. If the
+//! client's node does not fail, an unknown outcome is a violation in two cases:
 //!
-//! - It is reported in the first half of the timeout. The node had time left to retry, even if there was no
-//!   majority at that moment. The second half is exempt because a leader refuses some writes shortly before
-//!   their deadline.
-//! - The faults left a working majority, nothing else delayed the request, and the request lasted long enough
-//!   for a failover. That is so if all failures concern one other node or its links, which leaves a majority
-//!   in every group of three or more voters. It is also so if only links failed, and any two nodes are at
-//!   most one relay apart.
+//! - The outcome is reported in the first half of the timeout. The node had time left to retry, even if
+//!   there was no majority at that moment. The second half is exempt because a leader refuses some writes
+//!   shortly before their deadline.
+//! - The faults left a working majority, nothing else delayed the request, and the request lasted long
+//!   enough for a failover. A majority works if all failures concern one other node or its links, which
+//!   leaves a majority in every group of three or more voters. A majority also works if only links failed,
+//!   and any two nodes can still communicate directly or through one third node (a relay).
 //!
-//! In the second case any other error is a violation too, also that of a read.
+//! In the second case any other error is a violation too, including the error of a read.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,8 +39,8 @@ pub enum Effect {
     NodeFailure(u64),
     /// The link from one node to another is cut, or accepts no connections.
     LinkFailure(u64, u64),
-    /// The link from one node to another is slower than supported, or narrow. Once that is detected, it
-    /// counts as a failure.
+    /// The link from one node to another is slower than supported, or narrow: it drops large packets or has
+    /// very little bandwidth. Once the cluster has had time to detect that, the link counts as failed.
     SlowLink(u64, u64),
     /// Any request may time out, for example because a disk is slow.
     Delay,
@@ -83,11 +85,11 @@ pub struct ClientRequest {
 /// How many writes the check applied to. These numbers show whether a passing check is meaningful.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// The writes for which an early unknown outcome would be a violation.
+    /// The writes for which an unknown outcome in the first half of the timeout would be a violation.
     pub writes: u64,
     /// Those of them that were in flight across a leader change.
     pub across_leader_change: u64,
-    /// Those across a leader change for which a timeout would be a violation too.
+    /// The writes across a leader change for which a timeout would be a violation too.
     pub without_timeout: u64,
 }
 
@@ -212,7 +214,8 @@ impl Timeline {
         failed.is_empty() && cut.iter().all(has_route)
     }
 
-    /// The impairments before `end_ns` from which the cluster may not have recovered when the request began.
+    /// The impairments that may have affected the request: those that began by about `end_ns`, unless the
+    /// cluster had time to recover from them before the request was called.
     fn affecting(&self, request: &ClientRequest, end_ns: u64) -> impl Iterator<Item = &Impairment> {
         self.during(request.call_ns.saturating_sub(self.recovery_ns), end_ns + EXIT_NS)
     }

@@ -22,8 +22,8 @@ fn valid_histories_are_accepted() {
     }
 }
 
-/// Regression test: the search hit its step limit on these keys when it treated a state as new although it
-/// had already reached it with fewer operations of unknown outcome.
+/// Regression test: the search hit its step limit on these keys, because it explored a state again that it
+/// had already reached with fewer operations of unknown outcome.
 #[test]
 fn long_histories_with_many_unknown_outcomes_are_decided() {
     let mix = Mix::Everything;

@@ -1,9 +1,10 @@
-//! Hash fields in histories. A field is checked like a key: it is a register with an expiry time, but without
-//! versions.
+//! Hash fields in histories. A field is checked like a key: it is a register with an expiry time, but
+//! without versions.
 //!
 //! The history key `field-HASH.FIELD` names the field `FIELD` of the hash `field-HASH`. The fields of one
 //! hash are checked independently, so an expiry time that removes or affects another field is a violation.
-//! This module gives the simulator and the harness the same Redis commands for them.
+//! This module translates operations on fields to Redis commands, and the replies back to results, so that
+//! the simulator and the harness do both in the same way.
 
 use crate::history::{Expect, Input, Output, Seen};
 

@@ -1,4 +1,6 @@
-//! The consistency checker: pure functions from a history to a verdict, with no clock or I/O.
+//! The consistency checker. It takes a history, the record of all client operations of a test, and returns
+//! a verdict: whether a correct store could have produced these results, and if not, why. The checks
+//! themselves use no clock or I/O.
 //!
 //! Linearizability is a local property (Herlihy and Wing, 1990), so keys are checked independently and in
 //! parallel. The cheap checks in [`order`] classify anomalies by kind; the linearizability search finds the
@@ -9,7 +11,8 @@
 //! Jepsen and Knossos. [`transactions`] checks multi-key histories, and [`failover`] checks that unknown
 //! outcomes occur only where they are allowed.
 //!
-//! The checker does not know how a history was produced, so the harness and the simulator share it.
+//! The checker does not know how a history was produced, so the harness (which tests real processes) and
+//! the simulator share it.
 
 #[cfg(test)]
 mod brute_force;
@@ -53,7 +56,8 @@ pub use self::search::Stuck;
 pub use self::verdict::{Kind, Verdict, Violation};
 use crate::history::{Consistency, Input, Operation, Outcome};
 
-/// Step limit for the search on one key: seconds of work, and far more than a valid history needs.
+/// The maximum number of operations that the linearizability search tries to apply on one key. That is
+/// seconds of work, and far more than a valid history needs.
 pub const STEPS_MAX: u64 = 5_000_000;
 
 /// Runs every check that does not need real time on a Quorate history. Expiry times are checked against the

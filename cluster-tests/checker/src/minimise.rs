@@ -13,7 +13,8 @@ use crate::model::{Interval, Model};
 use crate::search::SearchResult;
 use crate::{Kind, Violation, interval, order, search};
 
-/// Step limit for the search on one candidate. A candidate that needs more counts as passing.
+/// Step limit for the linearizability search on one candidate, which is a subset of the operations. A
+/// candidate that needs more steps counts as passing.
 const STEPS_MAX: u64 = 20_000;
 /// Maximum number of candidates to try.
 const CANDIDATES_MAX: usize = 1000;

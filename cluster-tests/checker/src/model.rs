@@ -10,17 +10,18 @@ pub trait Model: Clone {
     /// The state between operations.
     type State: Clone + Eq + Hash + Display;
 
-    /// Specialises the model for these operations. It may merge states that they cannot distinguish.
+    /// Returns a model that is specialised for these operations. That model may merge states that the
+    /// operations cannot distinguish, which shortens the search.
     fn narrowed(&self, operations: &[&Self::Op]) -> Self;
 
     /// The state before the first operation.
     fn initial(&self) -> Self::State;
 
     /// The possible states after `op` takes effect in `state`. There are at most two, since the key may or
-    /// may not have expired. None means that `op` cannot produce its result in this state.
+    /// may not have expired. If both are `None`, `op` cannot produce its result in this state.
     ///
-    /// An operation of unknown outcome is stepped only on the assumption that it did take effect: the search
-    /// itself covers "never".
+    /// For an operation of unknown outcome, assume that it did take effect. The search itself covers the
+    /// case that it never did.
     fn step(&self, state: &Self::State, op: &Self::Op) -> [Option<Self::State>; 2];
 
     /// Whether two operations with unknown outcome have the same effect, so that their order is irrelevant.

@@ -23,7 +23,8 @@ pub struct Subscription {
     pub subscribed_ns: u64,
     /// The messages in the order of their arrival.
     pub received: Vec<String>,
-    /// Whether the server closed the connection, which excuses the messages after the last one.
+    /// Whether the server closed the connection. If so, the subscriber may lack the messages after the last
+    /// one that it received from each publisher.
     pub is_disconnected: bool,
 }
 

@@ -1,10 +1,11 @@
-//! The sequential specification of one key of the TTL map: a register with a version and an expiry time.
+//! The model against which the linearizability search checks one key: a register with a version and an
+//! expiry time. The expiry time is in group time, the replicated clock of the key's Raft group.
 //!
-//! An operation first finds the key present or expired, as its time and the expiry time allow; from there its
-//! effect is deterministic. The effect of an operation with unknown outcome is only partly known: its version
-//! is learned from the first result that reports it, and its expiry time is tracked as a range. Reported
-//! versions only increase, even across deletes, and so does group time. A history without versions or times
-//! (a public history) is checked by values only.
+//! An operation first finds the key present or expired, as its time and the expiry time allow; from there
+//! its effect is deterministic. The effect of an operation with unknown outcome is only partly known: its
+//! version is learned from the first result that reports it, and its expiry time is tracked as a range.
+//! Reported versions only increase, even across deletes, and so does group time. A history without versions
+//! or times, such as one from another system, is checked by values only.
 
 use std::fmt;
 use std::sync::Arc;
@@ -86,8 +87,8 @@ impl Model for Register {
     fn step(&self, state: &State, op: &Operation) -> [Option<State>; 2] {
         let [present, absent] = state.possible_states(EffectTime::of(op));
         if present.is_some() && !depends_on_presence(op) {
-            // Whether the key had expired then only affects the lower bound on group time, so one state is
-            // enough.
+            // This operation does not depend on whether the key had expired. Expiry would only raise the
+            // lower bound on group time, so the state in which the key is present covers both cases.
             return [present.and_then(|state| state.after(self, op)), None];
         }
         [present, absent].map(|state| state?.after(self, op))
@@ -165,8 +166,8 @@ impl State {
             Expect::Present => entry.is_some(),
             Expect::Value(value) => entry.is_some_and(|e| e.value.is(value)),
             Expect::Version(version) => entry.is_some_and(|e| e.version == Some(*version)),
-            // Removals of other keys can make this condition fail. Its successes are verified by the version
-            // checks.
+            // Removals of other keys can make this condition fail, so a failure is always accepted. The
+            // checks in `order/versions.rs` verify the writes for which it succeeded.
             Expect::AbsentSince(_) => false,
         };
         let version_matches =
@@ -249,7 +250,8 @@ impl State {
         Some(self)
     }
 
-    /// Whether the key is present with this version. Adopts the version if none was reported before.
+    /// Whether the key is present with this version. If the entry's version is not known yet, because its
+    /// write reported none, the entry adopts this version, provided that it exceeds all earlier ones.
     fn has_version(&mut self, version: u64) -> bool {
         let floor = self.floor;
         let Some(entry) = self.entry.as_mut() else { return false };

@@ -1,4 +1,4 @@
-//! The checker's verdict: which violations were found, and on which keys.
+//! The result of checking a history (the verdict): which violations were found, and on which keys.
 
 use std::fmt;
 
@@ -63,7 +63,7 @@ pub struct Verdict {
     pub keys: usize,
     /// All violations found.
     pub violations: Vec<Violation>,
-    /// Keys on which the search reached its step limit.
+    /// Keys on which the linearizability search reached its step limit before it had a result.
     pub undecided: Vec<String>,
 }
 

@@ -1,8 +1,10 @@
-//! Counts the acknowledged writes lost under `semi-sync` or `async` replication, and checks them against the
-//! loss window.
+//! Counts the acknowledged writes lost under `semi-sync` or `async` replication. These modes may lose the
+//! writes of a limited time span before a fault, the *loss window*, and this module checks that no more was
+//! lost.
 //!
-//! One client writes new keys to one slot, sequentially. A fault loses the most recent writes, so lost writes
-//! form runs. Two runs are separated by a surviving write or by the pause of a failover.
+//! One client writes new keys to one slot, sequentially. A fault loses the most recent writes, so the lost
+//! writes form *runs* of consecutive writes. Two runs are separated by a surviving write or by the pause of
+//! a failover. No run may be longer than the window.
 
 use std::fmt;
 use std::time::Duration;
@@ -16,7 +18,7 @@ pub struct AcknowledgedWrite {
     pub acknowledged_at: Duration,
     /// The write's version, unless it was acknowledged asynchronously.
     pub version: Option<u64>,
-    /// Whether the key existed at the end of the run.
+    /// Whether the key existed at the end of the test.
     pub survived: bool,
 }
 

@@ -1,7 +1,8 @@
-//! Reads and writes histories in the EDN format of Jepsen and Knossos: maps of `:invoke`, and of `:ok`,
-//! `:fail` or `:info`.
+//! Reads and writes histories in the EDN format of Jepsen and Knossos, so that histories can be exchanged
+//! with other checkers. Each operation is two maps: its invocation, of type `:invoke`, and its completion,
+//! of type `:ok`, `:fail` or `:info` (unknown outcome).
 //!
-//! Each input has this `:f` and `:value`:
+//! Each kind of operation has this `:f` and `:value`:
 //!
 //! - get: `:read`, what was read.
 //! - set, compare-and-set by value: `:write v`, `:cas [old new]`.

@@ -12,7 +12,8 @@ use crate::unique_set::SEPARATOR;
 /// The key used for a single-key history.
 const ONLY_KEY: &str = "r";
 
-/// A history is one vector of maps, or the maps alone.
+/// Converts the top-level forms of a file to a history. The file contains either one vector of maps, or the
+/// maps alone.
 pub(super) fn history(forms: Vec<Value>, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     let maps: Vec<Value> = forms
         .into_iter()

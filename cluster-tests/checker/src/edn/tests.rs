@@ -13,8 +13,8 @@ fn all_operation_types_round_trip() {
         HistoryOptions { operations: 500, keys: 4, clients: 5, unknown: 0.1, mix: Mix::Everything, seed: 3 };
     let mut history = generate(&shape);
     for (number, op) in history.iter_mut().enumerate() {
-        // A process has only one operation at a time, even after one with an unknown outcome, so give each
-        // operation its own.
+        // A Jepsen process has only one operation in flight, and one with an unknown outcome never ends.
+        // Each operation therefore gets a process of its own.
         op.process = number as u64;
         op.connection = op.call_ns % 3;
     }

@@ -59,10 +59,11 @@ pub fn parse_transactions(text: &str) -> anyhow::Result<Vec<Transaction>> {
     Ok(history)
 }
 
-/// Writes a history of transactions over lists, one map a line, by time.
+/// Formats a history of transactions over lists as EDN, one map per line, in time order.
 pub fn transactions_to_text(history: &[Transaction]) -> String {
     let mut lines: Vec<((u64, bool), String)> = Vec::new();
-    // After an unknown outcome, a client must continue as a new process, so each transaction gets its own.
+    // After an unknown outcome, a client must continue as a new process, so each transaction gets a process
+    // of its own.
     for (process, transaction) in history.iter().enumerate() {
         let Transaction { call_ns, return_ns, outcome, operations, continues_pipeline, .. } = transaction;
         let operations: Vec<String> = operations.iter().map(written).collect();
@@ -114,7 +115,7 @@ fn balance((account, balance): &(Value, Value)) -> Option<(String, i64)> {
     if let Value::Int(balance) = balance { Some((account.to_string(), *balance)) } else { None }
 }
 
-/// A history is one vector of maps, or the maps alone.
+/// Parses the operation maps of a history. The text contains either one vector of maps, or the maps alone.
 fn maps(text: &str) -> anyhow::Result<Vec<Value>> {
     let forms = value::parse(text)?.into_iter();
     let maps = forms.flat_map(|form| if let Value::List(maps) = form { maps } else { vec![form] });

@@ -9,7 +9,7 @@ use std::fmt;
 /// The maximum nesting depth.
 const DEPTH_MAX: usize = 64;
 
-/// One form.
+/// One form, which is EDN's term for a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Value {
     /// `nil`.

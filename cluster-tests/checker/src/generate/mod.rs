@@ -21,7 +21,7 @@ pub struct HistoryOptions {
     pub keys: u64,
     /// Number of clients. Each has one operation in flight at a time.
     pub clients: usize,
-    /// Share of writes whose outcome is unknown.
+    /// The fraction of writes whose outcome is unknown.
     pub unknown: f64,
     /// The operation mix.
     pub mix: Mix,

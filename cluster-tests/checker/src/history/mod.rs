@@ -1,7 +1,10 @@
-//! Histories: client operations with their times and results, as one JSON object per line.
+//! The data types of a history: the record of a test's client operations with their times and results.
+//! Clients record it, and the checker examines it. A history file has one JSON object per line.
 //!
-//! The format is that of the public histories in `data/`: `op` and `in` are the input, and `out` is the
-//! output. Times are nanoseconds on one monotonic clock shared by all clients of a run.
+//! The format is that of the histories in `data/`, which come from other projects: `op` and `in` are the
+//! input, and `out` is the output. Times of calls and returns are nanoseconds on one monotonic clock shared
+//! by all clients of a test run. Expiry uses *group time* instead, the replicated clock of the key's Raft
+//! group, which responses report in milliseconds.
 
 mod json_lines;
 
@@ -25,10 +28,10 @@ pub enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
-    /// By read index.
+    /// A linearizable read, for which the leader confirms a Raft read index with a quorum.
     #[default]
     Linearizable,
-    /// By leader lease. Checked as linearizable.
+    /// A read that relies on the leader's lease. Checked as linearizable.
     Lease,
     /// A stale read from any replica. Checked for monotonicity and against its reported age.
     Local,
@@ -46,7 +49,8 @@ pub enum Expect {
     Version(u64),
     /// The key has been absent ever since its group had this version.
     AbsentSince(u64),
-    /// The key has exactly this value. Only in public histories; Quorate compares versions.
+    /// The key has exactly this value. Occurs only in histories of other systems, because Quorate compares
+    /// versions.
     Value(String),
 }
 
@@ -166,7 +170,7 @@ pub enum Output {
     Deleted {
         /// Whether it was there before.
         deleted: bool,
-        /// The group's version then.
+        /// The group's version counter after the delete.
         version: Option<u64>,
     },
 }

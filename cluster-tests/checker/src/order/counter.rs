@@ -1,5 +1,5 @@
-//! Counter check: every observed value lies between the sum of the definite increments and that of the
-//! possible ones.
+//! Counter check, for keys that are only incremented: every observed value lies between the sum of the
+//! increments that definitely took effect before it, and the sum of those that possibly did.
 //!
 //! Like Jepsen's counter checker (`jepsen.checker/counter`), but for increments of both signs.
 
@@ -29,7 +29,7 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     }
 }
 
-/// The count in an operation's result. Non-numeric values are left to the search.
+/// The count in an operation's result. Non-numeric values are left to the linearizability search.
 fn observed_count(op: &Operation) -> Option<i128> {
     match &op.output {
         Some(Output::Read(_)) if is_local(op) => None,

@@ -1,4 +1,6 @@
-//! Checks of local (stale) reads: they are monotonic per connection, and never older than their reported age.
+//! Checks of local reads, which a node serves from its own replica and which may therefore be stale. They
+//! must not go backwards on one connection, and their data must not be older than the age that the response
+//! reports.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,11 @@
-//! A sweep over a key's operations in time order that finds each one's highest-ranked real-time predecessor.
+//! A helper for the checks that a version or a time never goes backwards. For each operation, it finds the
+//! one with the highest rank (such as the version) among those that had returned before the operation was
+//! called. One sweep in time order does this for all operations of a key.
 
 use crate::history::Operation;
 
-/// Calls `visit` with each operation in `now` and the highest-ranked operation in `before` that had returned
-/// before it was called.
+/// Calls `visit` with each operation in `now`, and with the highest-ranked operation in `before` that had
+/// returned before the former was called. `called_ns` gives the time that counts as the call.
 pub(super) fn largest_before<'a>(
     before: &[&'a Operation],
     now: &[&'a Operation],

@@ -1,7 +1,8 @@
 //! Checks that every value read came from a write that may have succeeded, and that no write was applied
 //! twice.
 //!
-//! Keys with computed values are left to the counter and list checks and to the search.
+//! Keys that are incremented or appended to are skipped, because no single write supplies their value. The
+//! counter check, the list check and the linearizability search cover them.
 
 use std::collections::HashMap;
 
@@ -26,7 +27,8 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     applied_once(operations, &writers, report);
 }
 
-/// For each value, its most likely writer and the number of possible writers.
+/// For each value, one of its writers and the number of writers that may have taken effect. A writer that
+/// may have taken effect is preferred to one that failed.
 fn writers<'a>(operations: &[&'a Operation]) -> HashMap<&'a str, (&'a Operation, usize)> {
     let mut writers: HashMap<&str, (&Operation, usize)> = HashMap::new();
     for op in operations {

@@ -91,7 +91,8 @@ fn no_resurrection<'a>(operations: &[&'a Operation], report: &mut impl Reporter<
         .copied()
         .collect();
 
-    // The absence with the latest call time is the strongest evidence.
+    // Of the operations that found the key absent, the one that was called last is the strongest evidence:
+    // it is the most likely to have begun after the version was first seen.
     largest_before(
         &absent,
         &seen_again,

@@ -1,5 +1,6 @@
-//! Calls and returns in time order, in a doubly linked list with constant-time removal and reinsertion
-//! ("dancing links").
+//! The list that the linearizability search walks: the calls and returns of operations, in time order. The
+//! search removes an operation when it linearizes it, and reinserts it when it backtracks. A doubly linked
+//! list does both in constant time ("dancing links").
 
 use crate::model::Interval;
 
@@ -57,14 +58,14 @@ pub(super) struct TimeLine {
 }
 
 impl TimeLine {
-    /// Lifts a call and its return.
+    /// Removes a call and its return from the list, because the operation has been linearized.
     pub(super) fn lift(&mut self, call: usize) {
         self.list.unlink(call);
         self.list.unlink(self.nodes[call].returned);
         self.returns_left -= 1;
     }
 
-    /// Reinserts the most recently lifted call and its return.
+    /// Reinserts the most recently removed call and its return.
     pub(super) fn unlift(&mut self, call: usize) {
         self.list.relink(self.nodes[call].returned);
         self.list.relink(call);

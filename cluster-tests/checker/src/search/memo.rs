@@ -1,20 +1,23 @@
-//! Memoisation for the search: the visited sets of linearized operations, each with its resulting state.
+//! Memoisation for the linearizability search, so that it explores no configuration twice. A configuration
+//! is a set of linearized operations with the resulting state. Operations are called *known* if they
+//! certainly took effect, and *unknown* if their outcome is unknown.
 //!
 //! The set of known operations and the state are stored as one 128-bit fingerprint, as in TLC (Lamport,
-//! "Specifying Systems", 14.3.3). Among ten million fingerprints the collision probability is below 10⁻²⁴. A
-//! set's fingerprint is the XOR of its members' keys (Zobrist, 1970), so it can be updated incrementally.
+//! "Specifying Systems", 14.3.3). Among ten million fingerprints the collision probability is below 10⁻²⁴.
+//! A set's fingerprint is the XOR of its members' keys (Zobrist, 1970), so it can be updated incrementally.
 //!
-//! For operations with unknown outcome, fewer is better, since the remaining ones may still take effect or
-//! not. If a configuration was reached with a subset of them, that visit covers every continuation. These
-//! sets are therefore stored in full and compared by inclusion.
+//! An unknown operation that is not linearized yet may still take effect later, or never. A visit that used
+//! only a subset of the current unknown operations therefore had every continuation that the current path
+//! has, and the current path can be skipped. To detect this, the sets of unknown operations are stored in
+//! full and compared by inclusion.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash, Hasher};
 
-/// The end of a chain.
+/// Marks the end of a chain of visits with the same fingerprint.
 const NONE: usize = usize::MAX;
 
-/// The sets and states reached in this attempt.
+/// The configurations that the search has reached since it last restarted.
 #[derive(Debug, Default)]
 pub(super) struct Memo {
     /// XOR of the Zobrist keys of the linearized known operations.
@@ -59,8 +62,11 @@ impl Memo {
         self.sets.clear();
     }
 
-    /// Adds an operation to the linearized set. Returns `false` and adds nothing if the same known operations
-    /// and state were already visited with a subset of the unknown operations and a run that was no longer.
+    /// Adds an operation to the linearized set. `run` is the number of consecutive unknown operations at
+    /// the end of the path, which the search limits.
+    ///
+    /// Returns `false` and adds nothing if the same known operations and state were already visited with a
+    /// subset of the unknown operations, and with the same or a smaller `run`.
     pub(super) fn add(&mut self, member: Member, state: &impl Hash, run: usize) -> bool {
         self.toggle(member);
         let reached = self.known ^ fingerprint(state);

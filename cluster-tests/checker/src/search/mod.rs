@@ -1,14 +1,18 @@
-//! The linearizability search: Wing and Gong's algorithm with Lowe's memoisation.
+//! The linearizability search: it looks for an order of one key's operations that respects real time and
+//! explains every result. This is Wing and Gong's algorithm with Lowe's memoisation.
 //!
 //! As in Porcupine (`checker.go`; Lowe, "Testing for linearizability", 2017), calls and returns are kept in
-//! time order in a doubly linked list. The search walks from the head and tries each call as the next to take
-//! effect. On success it lifts the call and its return out of the list. It backtracks when it reaches the
-//! return of an operation that has not taken effect. Configurations already visited are skipped.
+//! time order in a doubly linked list. The search walks from the head and tries each call as the next to
+//! take effect. On success it lifts the call and its return out of the list. It backtracks when it reaches
+//! the return of an operation that has not taken effect. A configuration (a set of linearized operations
+//! and the resulting state) that was already visited is skipped.
 //!
-//! Operations with unknown outcome have a call but no return, and need not take effect at all. Each one
-//! doubles the number of orders, so they are kept in a separate list and are tried:
+//! Operations with unknown outcome ("unknown" in the code, as opposed to "known") have a call but no
+//! return, and need not take effect at all. Each one doubles the number of orders, so they are kept in a
+//! separate list and are tried:
 //! - last, only when no operation that certainly took effect can be next;
-//! - latest call first, since most take effect soon or never, but in call order among equivalent operations;
+//! - latest call first, since most take effect soon or never, but in call order among equivalent
+//!   operations;
 //! - at first only a few in a row (`attempts`), and finally without a limit;
 //! - not at all if they leave the state unchanged, make no difference to the next operation, or lead to a
 //!   configuration already reached with fewer of them (`memo`).

@@ -1,9 +1,11 @@
 //! The restart strategy of the linearizability search: short attempts first.
 //!
-//! A wrong guess about an operation with unknown outcome may only show much later, and everything in between
-//! is tried in every order before the guess is undone. A long attempt is therefore abandoned and restarted
-//! with other limits, as in solvers for other hard problems (Gomes, Selman and Kautz, 1998). The result is
-//! still exact, because an abandoned attempt concludes nothing.
+//! A wrong guess about an operation with unknown outcome may only show much later, and everything in
+//! between is tried in every order before the guess is undone. Each attempt therefore has a budget of
+//! steps, and a limit on how many such operations it linearizes in a row (a *run*). An attempt that exceeds
+//! its budget is abandoned, and the search restarts with other limits, as in solvers for other hard
+//! problems (Gomes, Selman and Kautz, 1998). The result is still exact, because an abandoned attempt
+//! concludes nothing.
 
 use super::{AttemptResult, Search};
 use crate::model::Model;
@@ -11,8 +13,9 @@ use crate::model::Model;
 /// The limit on consecutive operations with unknown outcome, for successive attempts.
 const RUNS_MAX: [usize; 3] = [1, 2, 3];
 
-/// For each pass of the search, the divisor of the remaining steps that gives each attempt's budget. The
-/// steps left after these passes go to an attempt without a run limit.
+/// Each pass makes one attempt for each of `RUNS_MAX`. The budget of an attempt is the number of remaining
+/// steps, divided by the divisor of its pass. The steps left after these passes go to an attempt without a
+/// run limit.
 const BUDGET_DIVISORS: [u64; 3] = [1000, 100, 10];
 
 impl<M: Model> Search<'_, M> {

@@ -1,4 +1,7 @@
-//! The search's list of operations with unknown outcome, which have a call but no return.
+//! The linearizability search's list of operations with unknown outcome, which have a call but no return.
+//!
+//! Two such operations with the same effect are *twins*. Their order does not matter, so the search tries
+//! them only in the order of their calls.
 
 use crate::model::{Interval, Model};
 
@@ -41,7 +44,8 @@ impl UnknownOps {
         self.calls[number - 1].interval
     }
 
-    /// The previous equivalent interval, if both have an unknown outcome.
+    /// Returns the interval of the previous equivalent operation, if both operations have an unknown
+    /// outcome.
     pub(super) fn twin(&self, interval: usize) -> Option<usize> {
         self.twins[interval]
     }

@@ -15,7 +15,7 @@ fn key_expires_at_its_deadline_in_group_time() {
     ]);
     rejected_by_search_only(&[write.clone(), at_time(read(2, 3, None), 1049)]);
     rejected_by_search_only(&[write.clone(), at_time(read(2, 3, Some(("a", 1))), 1050)]);
-    // Seen expired, then alive again at an older group time.
+    // One read finds the key expired, and a later read finds it alive again at an earlier group time.
     let back = at_time(read(6, 7, Some(("a", 1))), 1049);
     rejected(Kind::Resurrected, &[write, at_time(read(4, 5, None), 1050), back]);
 }

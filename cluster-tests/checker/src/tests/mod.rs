@@ -12,7 +12,8 @@ fn accepted(history: &[Operation]) {
     assert!(verdict.is_ok(), "{verdict}");
 }
 
-/// Asserts that both the named cheap check and the search reject the history.
+/// Asserts that both the cheap check for this kind of violation and the linearizability search reject the
+/// history.
 #[track_caller]
 fn rejected(kind: Kind, history: &[Operation]) {
     let kinds: Vec<Kind> = check(history).violations.iter().map(|v| v.kind).collect();

@@ -1,4 +1,5 @@
-//! The timeline's layout: a lane for each process, and a column for each event.
+//! The layout of the HTML timeline of a failing history: a horizontal lane for each client process, a
+//! column for each time of a call or return, and a bar for each operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Tests that the timeline shows every operation, marks the stuck point, is self-contained, and escapes its
-//! content.
+//! Tests that the HTML timeline shows every operation, marks the operation that could not be linearized, is
+//! self-contained, and escapes its content.
 
 use super::lanes::Bar;
 use super::*;

@@ -1,8 +1,13 @@
-//! Finds and classifies a short cycle in each strongly connected component of the dependency graph.
+//! Finds and classifies a short cycle in each strongly connected component of the transactions' dependency
+//! graph. A cycle proves that no serial order explains the history, and a short one is easy to read in a
+//! report.
 //!
 //! A component may contain cycles of many kinds. The most severe is the most informative, so the search
 //! starts with the fewest edge types, and adds real-time and program-order edges only if there is no cycle
 //! without them.
+//!
+//! Besides transactions, the graph has *junctions*: virtual nodes that stand for an edge from each of their
+//! predecessors to each of their successors. They do not count towards the length of a cycle.
 
 use std::collections::VecDeque;
 
@@ -124,11 +129,12 @@ fn short_cycle_within(graph: &Graph, single_rw: bool) -> Option<Vec<CycleStep>> 
     Some(best)
 }
 
-/// A 0-1 breadth-first search for the shortest path from a node back to itself. Edges leaving a junction have
-/// length zero.
+/// A 0-1 breadth-first search for the shortest path from a node back to itself. Edges leaving a junction
+/// have length zero.
 ///
-/// A search state is a node plus, if only one is allowed, whether the path has used a
-/// [`Relation::ReadWrite`]. The last state is the goal.
+/// A search state is a node and a flag. With `single_rw`, the flag says whether the path has already used
+/// its one [`Relation::ReadWrite`] edge. A state's index is twice the node plus the flag, and one
+/// additional state at the end is the goal.
 struct CycleSearch<'a> {
     graph: &'a Graph,
     start: usize,

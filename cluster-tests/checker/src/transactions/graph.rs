@@ -1,20 +1,23 @@
-//! The transaction dependency graph: an edge leads from a transaction to one that must come after it.
+//! The transaction dependency graph: an edge leads from a transaction to one that must come after it. A
+//! cycle therefore means that no serial order explains the history.
 //!
 //! The nodes are the transactions, by index in the history, followed by the junctions. A junction is a
-//! virtual node that stands for an edge from each of its predecessors to each of its successors.
+//! virtual node that stands for an edge from each of its predecessors to each of its successors, which
+//! keeps the number of edges small.
 
-/// The type of a dependency edge. The cycle search prefers earlier variants.
+/// The type of a dependency edge from a source transaction to a target transaction. The cycle search
+/// prefers earlier variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Relation {
-    /// The other wrote the next version (ww).
+    /// The target wrote the next version after the source's write (ww).
     WriteWrite,
-    /// The other read what this one wrote (wr).
+    /// The target read what the source wrote (wr).
     WriteRead,
-    /// The other wrote the next version after the one that this one read (rw).
+    /// The target wrote the next version after the one that the source read (rw).
     ReadWrite,
-    /// This one had returned when the other was called.
+    /// The source had returned when the target was called.
     RealTime,
-    /// The other was sent after this one in the same pipeline.
+    /// The target was sent after the source in the same pipeline.
     ProgramOrder,
     /// An edge leaving a junction. The edge into the junction gives the dependency type.
     FromJunction,
@@ -57,8 +60,10 @@ impl Dependencies {
 
     /// Adds an edge from each of `before` to each of `after`, except self-loops. Both must be sorted.
     ///
-    /// One junction covers the transactions that are in only one of the two. If several are in both, they
-    /// form a cycle. Two of them are enough to show it, so the others are omitted to keep the graph small.
+    /// The transactions that are only in `before` reach `after` through one junction. A transaction that is
+    /// in both gets direct edges, because the junction would lead it back to itself. If several are in
+    /// both, they form a cycle. Two of them are enough to show it, so the others are omitted to keep the
+    /// graph small.
     pub(super) fn add_all(&mut self, before: &[usize], relation: Relation, after: &[usize], list: usize) {
         let is_after = |one: &usize| after.binary_search(one).is_ok();
         let (both, before): (Vec<usize>, Vec<usize>) = before.iter().partition(|one| is_after(one));

@@ -1,7 +1,8 @@
-//! Analyses one list's reads and appends: its version order, its anomalies, and the dependencies it implies.
+//! The part of the transaction checker that analyses one list: it infers the order of the list's appends,
+//! reports anomalies in its reads, and adds the dependencies between transactions that follow from them.
 //!
-//! The longest read gives the order of the appends, and every other read must be a prefix of it. Unobserved
-//! appends come after all elements of the longest read, in an unknown order.
+//! The longest read gives the order of the appends, and every other read must be a prefix of it. Appends
+//! that no read observed come after all elements of the longest read, in an unknown order.
 
 use std::collections::BTreeMap;
 

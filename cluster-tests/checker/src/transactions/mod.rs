@@ -5,12 +5,13 @@
 //! of the appends, which yields a dependency graph of the transactions. A cycle in it means that no serial
 //! order explains the results. The cost is O(n log n) in the size of the history, including the lists read.
 //!
-//! The graph also orders transactions by real time, and the commands of a pipeline by program order.
+//! The graph also orders transactions by real time, and the commands of a pipeline by program order, which
+//! is the order in which the client sent them.
 //!
 //! For lists the check is also complete: if it finds nothing, the history is strictly serialisable, because
 //! every topological order of the graph explains every result.
 //!
-//! The checker is pure: no clock, I/O or randomness.
+//! The checker uses no clock, I/O or randomness, so its result depends only on the history.
 
 pub mod bank;
 mod components;

@@ -1,4 +1,5 @@
-//! Program-order edges: the commands of a pipeline take effect in the order in which they were sent.
+//! Adds program-order edges to the transactions' dependency graph: the commands of a pipeline must take
+//! effect in the order in which they were sent.
 //!
 //! Each command is a transaction of its own, since it may fail individually and other clients' commands may
 //! run in between.

@@ -1,8 +1,9 @@
-//! Real-time edges: a transaction precedes all transactions called after it returned.
+//! Adds real-time edges to the transactions' dependency graph: a transaction precedes all transactions
+//! called after it returned.
 //!
-//! That is up to n² edges, so they are encoded as a chain of junctions, one for each point where returns are
-//! followed by calls. A return leads to the next junction, and a junction leads to the next junction and to
-//! the calls after it.
+//! That is up to n² edges, so they are encoded as a chain of junctions (virtual nodes), one for each point
+//! where returns are followed by calls. A return leads to the next junction, and a junction leads to the
+//! next junction and to the calls after it.
 
 use super::graph::{Dependencies, Relation};
 use super::transaction::Transaction;

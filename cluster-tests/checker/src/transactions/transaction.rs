@@ -48,7 +48,8 @@ pub struct Transaction {
     pub outcome: Outcome,
     /// The operations, in order. Only `ok` transactions have reads, since read results need a response.
     pub operations: Vec<MicroOp>,
-    /// Whether the client sent it behind the previous transaction of the history, in the same pipeline.
+    /// Whether the client sent this transaction after the previous one of the history, in the same
+    /// pipeline.
     pub continues_pipeline: bool,
 }
 

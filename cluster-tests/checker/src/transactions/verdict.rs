@@ -1,4 +1,4 @@
-//! The verdict of the transaction checker.
+//! The result of the transaction checker: the anomalies that it found in a history, and their kinds.
 
 use std::fmt;
 

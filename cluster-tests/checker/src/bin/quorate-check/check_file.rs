@@ -1,4 +1,6 @@
-//! Checks one history file, reports the verdict, and minimises any failures.
+//! Checks one history file for `quorate-check` and prints the verdict: whether the history is valid, key by
+//! key. On request, it also reduces each failure to a few operations and writes them to a file or an HTML
+//! timeline.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,7 +63,8 @@ fn is_edn(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "edn")
 }
 
-/// Reads EDN, Quorate's JSON lines, or the JSON lines of the public histories.
+/// Reads EDN, Quorate's JSON lines, or the JSON lines of the public histories (test data of other
+/// checkers).
 fn read(file: &Path, subject: Subject) -> anyhow::Result<Vec<Operation>> {
     if is_edn(file) {
         return edn::read(file, subject);
@@ -104,7 +107,7 @@ where
     Ok((verdict, checked_s))
 }
 
-/// The first violation of each failing key, minimised.
+/// Returns the data for a timeline of each failing key: its first violation, reduced to a few operations.
 fn drawings<M: Model<Op = Operation>>(
     model: &M,
     history: &[Operation],

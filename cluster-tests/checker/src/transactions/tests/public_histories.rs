@@ -1,4 +1,5 @@
-//! Tests that public transaction histories get their known verdicts.
+//! Tests the checker with transaction histories from other projects, for which it is known whether they are
+//! valid.
 
 use super::*;
 use crate::check_linearizable;
