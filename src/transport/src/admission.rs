@@ -1,5 +1,9 @@
-//! Limits the connections of a listener, so that connections without credentials cannot keep out those that
-//! have some.
+//! Limits the connections of a listener, so that unauthenticated connections cannot lock out legitimate
+//! clients.
+//!
+//! Each admitted connection has a `Ticket`. When the listener is full, a new connection *displaces*
+//! (closes) the oldest one that has not authenticated. Each user also has a limit, so that one user cannot
+//! take all connections.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -26,9 +30,11 @@ pub struct ConnectionAdmission {
 #[derive(Debug, Default)]
 struct State {
     authenticated: usize,
-    /// How many of those each user has. The empty name stands for the clients without a limit.
+    /// How many authenticated connections each user has. The empty name stands for the clients without a
+    /// limit.
     by_user: BTreeMap<String, usize>,
-    /// The other connections in the order of their arrival, each with the channel that closes it.
+    /// The unauthenticated connections in the order of their arrival, each with its arrival time and the
+    /// channel that closes it.
     unauthenticated: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
     next_number: u64,
 }
@@ -42,7 +48,7 @@ pub struct Ticket {
     user: OnceLock<String>,
 }
 
-/// A user has its share of a listener's connections.
+/// The error for a user who already has as many of a listener's connections as one user may have.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "max number of clients reached: this user has {0} connections to this port, and the rest are reserved; close some"
@@ -81,12 +87,12 @@ impl ConnectionAdmission {
 }
 
 impl Ticket {
-    /// Records that the connection has authenticated. It is never displaced afterwards. The empty `user` has
-    /// no limit.
+    /// Records that the connection has authenticated. It is never displaced afterwards. The empty `user`
+    /// has no limit.
     ///
     /// # Errors
-    /// If its user already has its share. That depends on the free connections, so some always remain for
-    /// other users.
+    /// If the user already has too many connections. The limit is a multiple of the connections that are
+    /// still free, so some always remain for other users.
     pub fn authenticate(&self, user: &str) -> Result<(), TooManyConnections> {
         if self.user.get().is_some() {
             return Ok(());
@@ -119,8 +125,8 @@ impl Drop for Ticket {
 }
 
 impl Displaced {
-    /// Returns when the connection must close: because another needs its ticket, or because it has not
-    /// authenticated when `deadline` completes. Never returns once it has authenticated or dropped its
+    /// Returns when the connection must close: because a new connection has displaced it, or because it has
+    /// not authenticated when `deadline` completes. Never returns once it has authenticated or dropped its
     /// ticket.
     pub async fn wait(self, deadline: impl Future<Output = ()>) {
         tokio::select! {

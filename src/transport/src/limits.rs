@@ -1,4 +1,7 @@
 //! Limits, timeouts and intervals of the peer transport, TLS and the listeners.
+//!
+//! A *lane* is one of the separate connections that a node has to each peer. *Status messages* are the
+//! periodic messages by which two nodes detect failures and measure their link.
 
 use std::time::Duration;
 
@@ -25,8 +28,8 @@ pub const TLS_LINGER_BYTES_MAX: usize = 1 << 20;
 pub const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The send buffer of a client connection that is about to close, in bytes. Kernels allow no less.
 pub const CLOSING_SEND_BUFFER_BYTES: usize = 2048;
-/// The round trips by which the timeout of one step of a request is extended: one to the leader, one to a
-/// quorum, and one for each of them that must wait for the previous batch or heartbeat.
+/// The network round trips by which the timeout of one step of a request is extended: one to the leader and
+/// one to a quorum, each counted twice because it may have to wait for the previous batch or heartbeat.
 pub const REQUEST_ROUND_TRIPS: u32 = 4;
 /// The default of `--heartbeat`.
 pub const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(100);
@@ -37,7 +40,8 @@ pub fn scaled(timeout: Duration, heartbeat: Duration) -> Duration {
     }
     timeout.mul_f64(heartbeat.div_duration_f64(HEARTBEAT_DEFAULT))
 }
-/// How long two nodes keep the full rate of status messages after one of them has last needed it.
+/// How long two nodes keep sending a status message in every heartbeat interval (the full rate) after one
+/// of them has last needed that.
 pub const MONITORED_FOR: Duration = Duration::from_secs(3);
 /// A link whose round trip exceeds this many ms is slow: routes and leaderships avoid it if they can, and
 /// `quorate doctor` reports it. The limit leaves a margin for jitter above the supported 200 ms.

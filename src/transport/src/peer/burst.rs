@@ -1,8 +1,9 @@
-//! Tests whether the direct link to a peer carries full packets at a useful rate, by sending a burst of them
-//! in both directions (`docs/design/transport.md`).
+//! Tests whether the direct link to a peer carries full packets at a useful rate, by sending a *burst* of
+//! them in both directions (`docs/design/transport.md`). A link that fails the test is *narrow*: it passes
+//! small probes, but not data. The route table requests the test, and then avoids a narrow link.
 //!
-//! The burst has a connection of its own, because a link that drops large packets blocks that connection for
-//! good. It is sent only after a fault, so a healthy cluster sends none.
+//! The burst has a connection of its own, because a link that drops large packets blocks that connection
+//! permanently. It is sent only after a fault, so a healthy cluster sends none.
 
 use std::sync::Arc;
 
@@ -27,7 +28,8 @@ pub(super) async fn test_link(
     node: NodeId,
     addr: String,
 ) {
-    // The peer's statuses show whether it has been running during the test, so they must come at full rate.
+    // The peer's status messages show whether it has been running during the test, so request them in every
+    // heartbeat interval.
     detector.monitor(&context);
     let mut result = send_burst(&context, node, &addr).await;
 

@@ -187,8 +187,8 @@ async fn write_all(
     }
 }
 
-/// Sends keepalives and checks that the peer is not silent. Silence is counted in keepalive intervals, not by
-/// the clock, so a process pause of any length counts as one.
+/// Sends keepalives and checks that the peer is not silent. Silence is counted in keepalive intervals, not
+/// by the clock, so a pause of this process counts as one interval, however long it is.
 async fn keep_alive(
     end: &impl ConnectionEnd,
     contact: &AtomicBool,

@@ -36,7 +36,8 @@ pub(super) struct TransportContext {
     pub(super) status: StatusExchange,
     pub(super) quarantine: Quarantine,
     pub(super) renewals: Renewals,
-    /// The runtime of the liveness lane, once liveness has started.
+    /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
+    /// that thread has started.
     pub(super) liveness_runtime: OnceLock<Handle>,
     /// A counter that increases whenever a peer's health state changes, or its control lane goes down.
     health: watch::Sender<u64>,
@@ -76,8 +77,8 @@ impl TransportContext {
         Duration::from_millis(measured_ms.unwrap_or(0).min(ROUND_TRIP_ADAPTED_MS_MAX).into())
     }
 
-    /// Returns the timeout of one attempt to connect to a peer. A fixed one would never let a slow route
-    /// connect, although its probes succeed and it therefore stays chosen.
+    /// Returns the timeout of one attempt to connect to a peer. It grows with the round trip. With a fixed
+    /// timeout a slow route could never connect, but would stay chosen because its probes succeed.
     pub(super) fn dial_timeout(&self, peer: NodeId) -> Duration {
         self.tuning.dial + DIAL_ROUND_TRIPS * self.round_trip(peer)
     }
@@ -87,8 +88,8 @@ impl TransportContext {
         self.round_trip(peer).div_duration_f64(self.heartbeat) as u32
     }
 
-    /// Returns the longest pause between attempts to open the liveness connection. A restarted peer is then
-    /// found directly before it is found through a relay.
+    /// Returns the longest pause between attempts to open the liveness connection, which probes the direct
+    /// link. It is short, so that a restarted peer is found directly before it is found through a relay.
     pub(super) fn probe_backoff(&self) -> Duration {
         (self.heartbeat * 3 / 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
     }

@@ -1,5 +1,5 @@
-//! Outbound peer connections: connects, directly or through a relay, and performs the handshake (hello,
-//! welcome).
+//! Outbound peer connections: connects, directly or through a *relay* (a third node that copies the bytes),
+//! and performs the handshake, in which this node sends a hello and the peer responds with a welcome.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -225,7 +225,8 @@ pub(super) async fn exchange(dialled: &mut Dialled, addr: &str, call: PeerFrame)
         let frame = reader.read(stream, FRAME_BYTES_MAX).await.map_err(lost)?;
         let Some(frame) = reassembly.add(frame).map_err(|error| lost(error.into()))? else { continue };
         match frame.kind {
-            // The peer treats this connection like a link, and sends statuses on it if it suspects this node.
+            // Ignore control frames. The peer cannot distinguish this connection from a permanent one, and
+            // sends status messages on it if it suspects this node.
             FrameKind::Keepalive
             | FrameKind::Pong
             | FrameKind::Status

@@ -1,12 +1,12 @@
-//! Identity queries: finds out which process listens at an address, and whether another process runs as this
-//! node in this node's cluster.
+//! Identity queries: finds out which process listens at an address, and whether another process runs as
+//! this node in this node's cluster. That happens if a data directory was copied.
 //!
 //! ```text
 //! query     a hello
 //! identity  node u64 | cluster u128 | process u64 | serving u8
 //! ```
-//! A query replaces the handshake, and the connection ends with its response. So a node can respond while it
-//! is starting, and no failure detector mistakes the sender for the node whose id it has.
+//! A query replaces the handshake, and the connection ends with its response. So a node can respond while
+//! it is starting, and no failure detector mistakes the sender for the node whose id it has.
 
 use std::collections::BTreeSet;
 
@@ -102,11 +102,13 @@ pub(super) async fn find(context: &TransportContext, addrs: &BTreeSet<String>) -
     while let Some((response, FirstHop { addr, relay })) = queries.next().await {
         match response {
             Err(error) => tracing::debug!(addr, ?relay, %error, "an identity query got no response"),
-            // The address has passed to another cluster, or it is another name of this process.
+            // No duplicate: the address now belongs to another cluster, or it is another name of this
+            // process.
             Ok(other)
                 if !context.is_same_cluster(other.cluster) || other.process == context.status.process => {}
             Ok(other) if other.node == context.node => return Some(Duplicate { addr, relay }),
-            // The peer may know a newer address of this node's id, or have a link that this node lacks.
+            // Repeat the query with this peer as a relay to this node's id. The peer may know a newer
+            // address for that id, or have a link that this node lacks.
             Ok(peer) if peer.is_serving && relay.is_none() => {
                 queries.push(query_over(FirstHop { addr, relay: Some(peer.node) }));
             }

@@ -1,11 +1,14 @@
-//! Detects a connection that no longer carries its calls, although the peer's statuses still arrive
+//! Detects a connection that no longer carries its calls, although the peer's status messages still arrive
 //! (`docs/design/transport.md`).
 //!
-//! Statuses are small and have a connection of their own, so they pass a link that drops large packets or has
-//! little bandwidth. The probe for those faults must travel with the traffic. Any response proves that the
-//! connection has carried everything that was written before its call, and before the response itself. If
-//! none arrives, the link sends an *echo*: a call to which the peer's transport responds at once, behind the
-//! data in both directions. A connection that works therefore sends almost no echoes.
+//! Status messages are small and have a connection of their own, so they pass a link that drops large
+//! packets or has little bandwidth. Only a probe that travels with the calls can detect those faults.
+//!
+//! Any response is such a probe: it proves that the connection has carried everything that was written
+//! before the call, and everything before the response itself. If no response arrives, the link sends an
+//! *echo*: a call to which the peer's transport responds at once, queued behind the data in both
+//! directions. If the echo is overdue, the connection is reopened. A connection that works sends almost no
+//! echoes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,8 +19,8 @@ use super::context::{LastContact, TransportContext};
 use super::liveness::is_recent;
 use super::options::{BURST_BYTES, BURST_ROUND_TRIPS, ECHO_OVERDUE_AFTER};
 
-/// Decides when one connection sends an echo, and when that is overdue. Pure: time is counted in heartbeat
-/// intervals.
+/// Decides when one connection sends an echo, and when that echo is overdue. It reads no clock: time is
+/// counted in calls of `tick`, one per heartbeat interval.
 #[derive(Debug, Default)]
 pub(super) struct EchoTimer {
     /// The highest number of a call that has got a response.
@@ -92,8 +95,8 @@ impl EchoTimer {
             return EchoState::Due;
         }
 
-        // An echo may wait behind a large value for a long time. The connection works while that value keeps
-        // arriving. The sum falls if the peer restarts.
+        // An echo may wait behind a large value for a long time, so restart the wait while data keeps
+        // arriving. `abs_diff` is needed because the byte count falls if the peer restarts.
         if is_excused || arrived_bytes.abs_diff(wait.arrived_bytes) >= BURST_BYTES as u64 {
             wait.intervals = 0;
             wait.arrived_bytes = arrived_bytes;
@@ -120,8 +123,9 @@ pub(super) struct Traffic {
     calls_there: [AtomicU64; 2],
     /// The bytes of the peer's responses that have arrived at this node.
     responses_here: [AtomicU64; 2],
-    /// The peer's last stall notice. Unlike the failure detector, this counts notices for however long the
-    /// stall lasts, because a stuck event loop is no fault of the link.
+    /// When the peer last sent a stall notice, a status message which says that its event loop is blocked.
+    /// The failure detector accepts such notices only for a limited time. Here they count for however long
+    /// the stall lasts, because a stuck event loop is no fault of the link.
     last_stall: LastContact,
 }
 

@@ -1,9 +1,13 @@
-//! The failure detector of one peer. Each heartbeat interval without a sign of life counts as a miss, unless
-//! the peer has announced that silence.
+//! The failure detector of one peer. Each heartbeat interval without a sign of life counts as a miss,
+//! unless the peer has announced that silence. `failure_detector_state` turns the misses into a state.
 //!
-//! Any data from the peer's event loop is such a sign. A status is weaker, because it takes another
-//! connection than calls do: it neither revives a peer, nor replaces a response that is due. This node then
-//! requests a pong.
+//! Any data from the peer's event loop is such a sign. A *status*, the periodic message from the peer's
+//! liveness thread, is weaker, because it takes another connection than calls do. It neither revives a
+//! suspected peer, nor replaces a response that is due. In those cases this node requests a *pong*, an
+//! empty frame on the connection that carries the calls.
+//!
+//! Idle peers send statuses at a slow rate, and announce the silence in between. A node that needs to
+//! detect a failure quickly demands the *full rate*, one status per heartbeat interval.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -81,8 +85,9 @@ impl FailureDetector {
         }
     }
 
-    /// Records a status. Stall notices count only for [`STALL_MAX`] after the last contact, or an event loop
-    /// could stay stuck forever.
+    /// Records a status. A status with `is_stalled` is a stall notice: the peer runs, but its event loop is
+    /// blocked. Such notices keep the peer alive only for [`STALL_MAX`] after the last contact. Otherwise a
+    /// peer whose event loop is stuck forever would never be suspected.
     pub(super) fn record_status(&self, context: &TransportContext, is_stalled: bool, excused: u32) {
         let mut silence = self.silence.lock();
         silence.has_status |= !is_stalled;
@@ -124,8 +129,8 @@ impl FailureDetector {
         is_recent(&self.last_stall, context)
     }
 
-    /// Records a refused connection. It outweighs the contact earlier in this interval, which would otherwise
-    /// revive the peer when the interval ends.
+    /// Records a refused connection. Also forgets any contact earlier in this interval, which would
+    /// otherwise revive the peer when the interval ends.
     pub(super) fn refused(&self, context: &TransportContext) {
         self.change(context, |health, now| {
             self.fresh.store(false, Ordering::Release);
@@ -171,7 +176,8 @@ impl FailureDetector {
     }
 }
 
-/// Advances the failure detectors and prompts the statuses, for as long as the transport lives.
+/// Advances the failure detectors once per heartbeat interval, and wakes the liveness thread to send the
+/// statuses. Runs for as long as the transport lives.
 ///
 /// The delay of each tick is recorded as event-loop lag; Raft's heartbeats are delayed by as much.
 pub(super) async fn run_heartbeats(shared: Arc<TransportShared>) {

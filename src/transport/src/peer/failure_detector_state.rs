@@ -1,4 +1,4 @@
-//! The failure detector's state machine. Pure: events and times are arguments.
+//! The failure detector's state machine. It does no I/O: events and times are arguments.
 //!
 //! ```text
 //!           SUSPECT_HEARTBEATS missed              DOWN_HEARTBEATS missed
@@ -7,9 +7,10 @@
 //!     │  ╲──────────── connection refused ──┼──╲────────────────────────┘ │
 //!     └──────────────── data received ──────┴─────────────────────────────┘
 //! ```
-//! Silence is counted in heartbeat intervals, not by the clock, so a process pause of any length counts as
-//! one miss. A stall notice restarts the count towards `Suspect`. The detector can be wrong, so safety must
-//! never depend on it alone.
+//! Silence is counted in heartbeat intervals, not by the clock, so a pause of this process counts as one
+//! miss, however long it is. A *stall notice*, by which the peer says that it runs although its event loop
+//! is blocked, restarts the count towards `Suspect`. The detector can be wrong, so safety must never depend
+//! on it alone.
 
 use std::time::Duration;
 
@@ -111,8 +112,8 @@ impl Health {
         self.enter(PeerState::Alive, Evidence::Contact, now);
     }
 
-    /// Records a stall notice. It keeps a node `Alive`, but the node still becomes quiet, and a node that is
-    /// gone stays gone.
+    /// Records a stall notice. It keeps an `Alive` node from becoming `Suspect`. But `is_quiet` still
+    /// becomes true, and a node that is gone stays gone.
     pub(super) fn record_stall(&mut self) {
         self.missed_in_stall = self.missed_heartbeats;
     }

@@ -1,10 +1,12 @@
-//! Fragmentation of large frames, so that other frames on the same connection can pass them. Pure.
+//! Fragmentation of large frames, so that other frames on the same connection can overtake them. This
+//! module only splits and reassembles frames, and does no I/O.
 //!
 //! ```text
 //! begin      kind u8 | length u32      the kind and the body length of the large frame
 //! fragment   the next bytes of its body
 //! ```
-//! Both have the service and the call number of the large frame. Fragments of several frames may alternate.
+//! Both kinds of frame have the service and the call number of the large frame. Fragments of several frames
+//! may alternate.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +32,7 @@ pub(super) fn split_next(frame: &mut PeerFrame) -> PeerFrame {
 /// The large frames of one connection that have partly arrived.
 #[derive(Debug, Default)]
 pub(super) struct Reassembly {
-    /// By call number.
+    /// The incomplete frames, by call number.
     frames: BTreeMap<u64, PartialFrame>,
     /// The sum of the announced lengths.
     bytes: usize,

@@ -1,8 +1,10 @@
-//! Frames, the units that peers exchange, as values and as bytes. Pure.
+//! Frames, the units that peers exchange, and their encoding. This module does no I/O.
 //!
 //! ```text
 //! length u32 | kind u8 | service u8 | call u64 | body    (little-endian; length counts what follows it)
 //! ```
+//! `service` is the kind of a call, which the layer above assigns. `call` is the number that matches a
+//! response to its call.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -33,7 +35,8 @@ pub(super) enum FrameKind {
     Fragment,
     /// The sender's periodic status message.
     Status,
-    /// Shows that calls on this connection can get a response. A status requests it.
+    /// Shows that calls on this connection can get a response. It is sent when a status message requests
+    /// it.
     Pong,
     /// Replaces `Hello` if the dialling end wants to be relayed to the node whose id is the call number.
     RelayHello,

@@ -1,12 +1,14 @@
-//! The peer handshake: each end identifies its node and cluster, and both check that they may communicate.
-//! Pure.
+//! The messages of the peer handshake: each end identifies its node and cluster, and both check that they
+//! may communicate. The dialling end sends a hello, and the accepting end responds with a welcome. This
+//! module does no I/O.
 //!
 //! ```text
 //! hello    magic [8] | version u16 | lane u8 | node u64 | cluster u128 | expected u64
 //! welcome  node u64 | cluster u128
 //! ```
-//! Cluster 0 means "not in a cluster yet". Expected 0 means "any node at this address". Magic and version
-//! come first and are checked first, so that later versions may change the rest.
+//! Cluster 0 means "not in a cluster yet". `expected` is the node that the dialling end wants to reach, and
+//! 0 means "any node at this address". Magic and version come first and are checked first, so that later
+//! versions may change the rest.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,8 @@
 //! Inbound peer connections: accepts them, performs the handshake and dispatches calls to the handler.
 //!
-//! A peer that cannot connect to this node gets connections in reverse: this node opens them, and then serves
-//! them as if it had accepted them.
+//! A peer that cannot connect to this node gets connections *in reverse*: this node opens them, and then
+//! serves them as if it had accepted them. A peer may also use this node as a *relay*, which copies the
+//! bytes to and from a third node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,9 +37,10 @@ use crate::tls::AcceptError;
 enum ConnectionPurpose {
     /// The peer makes calls to this node.
     Calls,
-    /// This node makes calls to the peer. `announced` is the cluster id in its welcome.
+    /// The peer has opened the connection in reverse, so this node makes the calls. `announced` is the
+    /// cluster id in this node's welcome.
     Reverse { announced: u128 },
-    /// The peer makes calls to the node at the other end of `onward`.
+    /// The peer uses this node as a relay, and makes calls to the node at the other end of `onward`.
     Relay { onward: PeerStream, permit: OwnedSemaphorePermit },
 }
 
@@ -82,8 +84,8 @@ async fn connect_in_reverse(
     }
 }
 
-/// Opens a connection in reverse, and a further one whenever the peer requests a renewal. Returns when the
-/// newest one has ended.
+/// Opens a connection in reverse, and a further one whenever the peer requests a replacement because a
+/// certificate has changed. Returns when the newest connection has ended.
 async fn serve_over(shared: &Arc<TransportShared>, handler: &Arc<dyn Handler>, hop: &FirstHop, hello: Hello) {
     let reopen = Arc::new(Notify::new());
     let mut connections = JoinSet::new();
@@ -144,7 +146,8 @@ pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerL
             }
         });
 
-        // A displaced connection releases its descriptor and its permit only when its task runs.
+        // Yield, because a connection that the new one has displaced releases its descriptor and its permit
+        // only when its task runs.
         yield_now().await;
     }
 }

@@ -1,17 +1,19 @@
-//! A link: one lane to one peer, with its pending calls and its connection.
+//! A link: the outbound connection of one lane (traffic class) to one peer, with its send queue and its
+//! pending calls. The link outlives its connections, and reconnects when one breaks.
 //!
 //! ```text
 //! Idle ──first call──▶ Dialling ──welcome──▶ Connected
 //!   ▲                      │ failed              │ broke
 //!   └─no calls for long─── Down ◀────────────────┘      Down reconnects automatically, with backoff
 //! ```
-//! Calls wait while Dialling or Connected, and fail at once while Down. One lock protects both the queue and
-//! the pending calls, so it is always known whether a call's frame was handed to the socket, and `NotSent` is
-//! reported only if it was not.
+//! Calls wait while Dialling or Connected, and fail at once while Down. One lock protects both the queue
+//! and the pending calls, so it is always known whether a call's frame was handed to the socket, and
+//! `NotSent` is reported only if it was not.
 //!
-//! When the route to the peer changes, the link keeps its connection until one over the new route is
-//! established. After a change of certificates it does the same, and also completes the calls on the old
-//! connection.
+//! The *route* to the peer is direct, through a relay node, or *in reverse*, which means that the peer
+//! opens the connection. When the route changes, the link keeps its connection until one over the new route
+//! is established. After a change of certificates (a *renewal*) it does the same, and also completes the
+//! calls on the old connection.
 
 mod outbound;
 
@@ -75,12 +77,14 @@ pub(super) struct Link {
     node: NodeId,
     lane: Lane,
     source: watch::Sender<Source>,
-    /// The link that carries the probes to the same peer, unless this is that link.
+    /// The link of the liveness lane to the same peer, which probes the direct route. `None` if this is
+    /// that link.
     probe_link: Option<Arc<Link>>,
     state: Mutex<LinkState>,
     wake: Notify,
     offered: Notify,
-    /// Ends the open connection. Its writer cannot do that, because it may be waiting for the socket.
+    /// Ends the open connection when it no longer carries its calls. The connection's writer cannot do
+    /// that, because it may be blocked on the socket.
     stuck: Notify,
     stop: watch::Sender<bool>,
 }
@@ -158,8 +162,8 @@ impl Link {
         self.wake.notify_one();
     }
 
-    /// Ends one heartbeat interval. Sends an echo if calls get no response, and reopens the connection if
-    /// that echo is overdue. Returns whether it was.
+    /// Ends one heartbeat interval. If calls get no response, sends an *echo*, a call to which the peer's
+    /// transport responds at once. If that echo is overdue, reopens the connection and returns `true`.
     ///
     /// `is_excused` says that something other than this connection would explain a delay.
     pub(super) fn check_echo(&self, is_excused: bool) -> bool {
@@ -177,11 +181,13 @@ impl Link {
                 state.last_call += 1;
                 let echo =
                     PeerFrame { call: state.last_call, ..PeerFrame::control(FrameKind::Echo, Bytes::new()) };
-                // If the queue is full, the response to any of its calls serves the same purpose.
+                // If the queue is full, the echo is dropped. The response to any queued call serves the
+                // same purpose.
                 let _ = state.queue.push(echo);
                 self.wake.notify_one();
             }
-            // Only the peer's statuses show whether it is paused, and how much it has received.
+            // Request the peer's status messages at the full rate. Only they show whether it is paused, and
+            // how much it has received.
             EchoState::Awaited => self.detector.monitor(&self.context),
             EchoState::Overdue => {
                 self.stuck.notify_waiters();
@@ -252,7 +258,7 @@ impl Link {
         self.state.lock().pending.len() > 0
     }
 
-    /// Returns whether the peer has responded on this link since the last call.
+    /// Returns whether the peer has responded on this link since this method was last called.
     pub(super) fn take_delivery(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_delivered)
     }
@@ -439,7 +445,8 @@ impl Link {
         }
         state.phase = LinkPhase::Connected;
         state.announced = announced;
-        // The peer may have been quarantined since the handshake.
+        // Since the handshake, one of the two nodes may have been found to run in two processes. Then the
+        // connection must close.
         state.must_redial = quarantine::excludes(&self.context, self.node);
         self.announce(&mut state);
         true
@@ -580,7 +587,8 @@ struct LinkState {
     queue: SendQueue,
     pending: Pending,
     last_call: u64,
-    /// The calls up to this number belong to connections that have been renewed.
+    /// The calls up to this number belong to earlier connections, which were replaced after a change of
+    /// certificates.
     last_retired_call: u64,
     last_used: Instant,
     /// The cluster id that this node announced to the peer on the present connection.
@@ -589,7 +597,8 @@ struct LinkState {
     offer: Option<Dialled>,
     must_redial: bool,
     echo: EchoTimer,
-    /// Whether a response or a pong has arrived. A keepalive would prove only one direction.
+    /// Whether a response or a pong has arrived, which proves that both directions work. A keepalive would
+    /// prove only one.
     has_delivered: bool,
 }
 

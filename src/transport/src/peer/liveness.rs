@@ -1,10 +1,10 @@
-//! Node liveness: a thread that sends the status messages, also while this node's event loop is stalled, so
-//! that peers mistake one slow command neither for a failure nor for a slow network
-//! (`docs/design/failover.md`).
+//! Node liveness: a thread that sends the periodic status messages to the peers
+//! (`docs/design/failover.md`). It also does so while this node's event loop is stalled, so that peers do
+//! not mistake one slow command for a failure or for a slow network.
 //!
-//! The thread drives both ends of [`Lane::Liveness`], so an established connection needs the event loop of
-//! neither node. A dead or paused process sends nothing. In a simulation, the thread is a task of the node's
-//! only runtime.
+//! The thread drives the connections of [`Lane::Liveness`], both those that this node has opened and those
+//! that it has accepted. So an established connection needs the event loop of neither node. A dead or
+//! paused process sends nothing. In a simulation, the thread is a task of the node's only runtime.
 
 use std::future::pending;
 use std::io;
@@ -31,7 +31,8 @@ pub(super) struct EventLoop {
 impl EventLoop {
     /// Records that the event loop has run the heartbeat task.
     pub(super) fn record_heartbeat(&self, context: &TransportContext) {
-        // After a process pause, this task may run before the liveness thread.
+        // Record a stall here too. After a process pause, this task may run before the liveness thread has
+        // noticed the delay.
         if self.is_late(context) {
             self.last_stall.record(context);
         }
@@ -108,8 +109,10 @@ pub(super) async fn send_statuses(shared: Arc<TransportShared>, event_loop: Runt
     }
 }
 
-/// The worker threads of the event loop. If one of several is blocked, node heartbeats may continue. But the
-/// task that it woke last, such as a Raft core, waits in its LIFO slot, from which no other worker steals.
+/// Detects a blocked worker thread of the event loop. If one of several workers is blocked, the heartbeat
+/// task may continue on another and show no stall. But the task that the blocked worker woke last, such as
+/// a Raft core, is stuck: it waits in that worker's LIFO slot, from which tokio's other workers do not
+/// steal.
 struct Workers {
     metrics: RuntimeMetrics,
     /// Each worker's count of parks and unparks, which is even while it runs, and its busy time. tokio

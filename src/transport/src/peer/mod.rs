@@ -1,11 +1,16 @@
-//! The node-to-node RPC transport: connections, frames, calls and responses. It does not interpret messages.
+//! The node-to-node RPC transport: connections, frames, calls and responses. It does not interpret
+//! messages.
 //!
-//! Each node has one connection per [`Lane`] to each peer. It carries the messages of all groups, multiplexed
-//! by call id and coalesced into few writes. If a call never left this node, the caller gets
+//! Each node has one connection per [`Lane`] to each peer. It carries the messages of all groups,
+//! multiplexed by call id and coalesced into few writes. If a call never left this node, the caller gets
 //! [`CallError::NotSent`]; only then is it safe to retry elsewhere.
 //!
-//! If the direct link to a peer is broken, slow or [narrow](PeerLink::is_narrow), the connections take
-//! another [`Route`]. Callers notice that only as a broken connection.
+//! Each pair of nodes also exchanges periodic *status messages* (statuses). They feed the failure detector,
+//! measure the link, and carry each node's *report*, which the layer above provides. A status may be a
+//! *stall notice*, which says that the sender runs although its event loop is blocked.
+//!
+//! If the direct link to a peer is broken, slow or [narrow](PeerLink::is_narrow) (it passes probes, but not
+//! data), the connections take another [`Route`]. Callers notice that only as a broken connection.
 //!
 //! Guarantees:
 //! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
@@ -17,7 +22,7 @@
 //! - Lanes and peers do not block one another.
 //! - Every queue is bounded.
 //! - Nodes of different clusters never exchange a call once both know their cluster.
-//! - A node that is found to run in two processes at once is refused for good.
+//! - A node that is found to run in two processes at once is refused permanently.
 //! - Removing a CA closes the connections that depend on it. A new certificate replaces the connections
 //!   that use the old one, without losing or reordering a call.
 
@@ -82,8 +87,8 @@ pub use self::simulated_net::{SimulatedListener, SimulatedNet, SimulatedStream};
 pub use self::stats::{EventLoopLag, PeerStats, TransportStats};
 use crate::limits::{FRAME_BYTES_MAX, REQUEST_ROUND_TRIPS, ROUND_TRIP_ADAPTED_MS_MAX};
 
-/// The connection of a pair of nodes that a message takes. There are several, so that heartbeats never wait
-/// for snapshots, and stall notices never wait for the event loop.
+/// A traffic class, which has its own connection between each pair of nodes. There are several, so that
+/// heartbeats never wait for snapshots, and stall notices never wait for the event loop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
     /// Raft messages, forwarded requests and administrative RPCs.
@@ -165,7 +170,7 @@ impl Transport {
         Ok(Self { shared: Arc::new(TransportShared::bind(config, tuning).await?) })
     }
 
-    /// Closes the listener before any peer is accepted, for a node that has none.
+    /// Closes the listener before any peer is accepted, for a node that has no peers.
     pub fn refuse_peers(&self) {
         *self.shared.listener.lock() = None;
     }
@@ -364,7 +369,8 @@ impl Transport {
     }
 
     /// Returns the measured round trip to a node, for use in timeouts. It is zero if no route works, and at
-    /// most [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases and the vote hold-off must never depend on it.
+    /// most [`ROUND_TRIP_ADAPTED_MS_MAX`]. Leases, and the time for which a restarted voter must not vote,
+    /// must never depend on it.
     pub fn round_trip(&self, node: NodeId) -> Duration {
         self.shared.context.round_trip(node)
     }
@@ -411,7 +417,8 @@ impl Transport {
     }
 
     /// Returns whether the statuses of a peer still arrive and report no stall, so that its
-    /// [report](Self::watch_reports) is current. They may do so although no call to that peer succeeds.
+    /// [report](Self::watch_reports) is current. Statuses may arrive although no call to that peer
+    /// succeeds.
     pub fn receives_statuses_from(&self, node: NodeId) -> bool {
         let detector = self.shared.peers.detector(node);
         detector.is_some_and(|detector| detector.receives_statuses(&self.shared.context))
@@ -431,7 +438,8 @@ impl Transport {
         }
     }
 
-    /// Returns a timeout of failure detection for the configured heartbeat, given that for the default one.
+    /// Scales a failure-detection `timeout`, which was chosen for the default heartbeat interval, to the
+    /// configured interval.
     pub fn scaled(&self, timeout: Duration) -> Duration {
         crate::limits::scaled(timeout, self.shared.context.heartbeat)
     }
@@ -441,8 +449,8 @@ impl Transport {
         self.shared.context.status.publish(report);
     }
 
-    /// Returns the latest report of each peer, even if that has failed since. It is empty until the peer has
-    /// published one.
+    /// Returns the latest report of each peer, even if that peer has failed since. A report is empty until
+    /// its peer has published one.
     pub fn watch_reports(&self) -> watch::Receiver<BTreeMap<NodeId, Bytes>> {
         self.shared.context.status.reports.subscribe()
     }

@@ -1,5 +1,12 @@
-//! Internal timeouts and sizes of the transport. The limits that callers notice are with the server's other
-//! limits.
+//! Internal timeouts and sizes of the transport. The limits that callers notice are in the module `limits`.
+//!
+//! An *interval* is a heartbeat interval. A *status* is the periodic message between two nodes; at the
+//! *full rate* one is sent in every interval. Links are tested in three ways:
+//! - A *probe* is a status whose timestamp the peer echoes in its own status, which measures the round
+//!   trip.
+//! - An *echo call* checks that a connection still carries its calls.
+//! - A *burst* of full packets checks whether a link is *narrow*, which means that it passes probes but not
+//!   data.
 
 use std::time::Duration;
 
@@ -13,16 +20,16 @@ pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which each end of a connection checks for silence, and sends a keepalive.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// The number of keepalive intervals without any data after which a connection is closed, since the other end
-/// may have vanished. They outlast one interval and the longest tolerated stall.
+/// The number of keepalive intervals without any data after which a connection is closed, since the other
+/// end may have vanished. This time is longer than one keepalive interval plus the longest tolerated stall.
 pub(super) const SILENT_INTERVALS_MAX: u32 = 3;
 /// The heartbeat intervals between the statuses of two nodes if neither needs the full rate.
 pub(super) const SLOW_STATUS_HEARTBEATS: u32 = 10;
 /// The number of missed heartbeats after which deferrable messages are no longer sent to a peer. Jitter alone
 /// can cause one miss.
 pub(super) const QUIET_HEARTBEATS: u32 = 2;
-/// The number of missed heartbeats after which a peer is suspected. If the round trip suddenly rises to the
-/// largest supported one, the resulting gap is shorter.
+/// The number of missed heartbeats after which a peer is suspected. A sudden rise of the round trip to the
+/// largest supported one causes a shorter silence than this.
 pub(super) const SUSPECT_HEARTBEATS: u32 = 4;
 pub(super) const DOWN_HEARTBEATS: u32 = 10;
 /// Returns the time without a heartbeat after which the event loop counts as stalled.
@@ -45,26 +52,27 @@ pub(super) const RELAYED_CONNECTIONS_MAX: usize = 4 * quorate_config::limits::NO
 /// How long a relay keeps a connection on which one direction makes no progress. The ends give up much
 /// earlier, but their FIN may not arrive.
 pub(super) const RELAY_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this many heartbeat intervals without an echo, a direct link counts as broken.
+/// After this many heartbeat intervals without a response to a probe, a direct link counts as broken.
 pub(super) const PROBES_MISSED_MAX: u32 = 3;
 /// Another route must be far better for this many intervals before it is used.
 pub(super) const REROUTE_AFTER: u32 = 3;
-/// Returns for how long an echo proves that a link works, in addition to its round trip. A single echo must
-/// not suffice for a change of route.
+/// Returns for how long the response to a probe proves that a link works, in addition to its round trip.
+/// This is shorter than `REROUTE_AFTER` intervals, because a single response must not suffice for a change
+/// of route.
 pub(super) fn echo_age_max(heartbeat: Duration) -> Duration {
     heartbeat * (REROUTE_AFTER - 1)
 }
 /// A direct link must work for this many intervals before it is used again.
 pub(super) const RETURN_TO_DIRECT_AFTER: u32 = 30;
-/// A peer's report is dropped after this many intervals, before a node would reroute because of a silent
-/// peer.
+/// A peer's report of its links is ignored after this many intervals without a status. That is just before
+/// this node would reroute because the peer is silent.
 pub(super) const REPORT_AGE_MAX: u32 = PROBES_MISSED_MAX + REROUTE_AFTER - 1;
-/// An echo is overdue after this many intervals, in addition to [`BURST_ROUND_TRIPS`]. A paused peer is
-/// noticed earlier, and so is a stall.
+/// An echo call is overdue after this many intervals, in addition to [`BURST_ROUND_TRIPS`]. A pause or a
+/// stall of the peer is noticed before that, so it is not blamed on the connection.
 pub(super) const ECHO_OVERDUE_AFTER: u32 = 5;
-/// The bytes with which a link is tested, in each direction. A connection that carries as many before its
-/// echo is overdue works normally. That rate is lower than the test's, so a link that has passed the test is
-/// not found at fault again.
+/// The bytes of a burst, in each direction. A connection that carries this many bytes before its echo call
+/// is overdue also counts as working. That requires a lower rate than the burst does, so a link that has
+/// passed the burst is not suspected again.
 pub(super) const BURST_BYTES: usize = 64 << 10;
 /// The bytes that must cross a link before the whole burst is sent. They fill two packets.
 pub(super) const BURST_FIRST_BYTES: usize = 4 << 10;
@@ -76,14 +84,16 @@ pub(super) const BURST_DIAL_TIMEOUT: Duration = Duration::from_millis(700);
 pub(super) const BURST_ROUND_TRIPS: u32 = 5;
 /// The intervals between two tests of a link that has not passed.
 pub(super) const BURST_REPEATED_AFTER: u32 = 30;
-/// A narrow link counts as the only route after this many intervals, in which a relay would have been chosen.
+/// A narrow link that is still in use after this many intervals counts as the only route, because a relay
+/// would have been chosen by then.
 pub(super) const NO_OTHER_ROUTE_AFTER: u32 = REROUTE_AFTER + 2;
 /// The round trip of a link is the median of this many probes.
 pub(super) const ROUND_TRIP_SAMPLES: usize = 9;
-/// Peers are told of a new round trip if it differs by this many ms and an eighth.
+/// Peers are notified of a new round trip only if it differs from the reported one by more than this many
+/// ms plus an eighth of that value.
 pub(super) const ROUND_TRIP_JITTER_MS: u32 = 20;
-/// The heartbeat intervals for which the renewal of one connection may delay that of the next, in addition to
-/// the round trips that it needs.
+/// Connections are replaced one at a time after a change of certificates. This is how many heartbeat
+/// intervals one of them may delay the next, in addition to the round trips that it needs.
 pub(super) const RENEWAL_HEARTBEATS: u32 = 2;
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.

@@ -1,4 +1,8 @@
-//! The known peers, each with its three lanes (separate connections).
+//! The known peers. Each has a failure detector and three links, one for each lane (a separate connection
+//! for control traffic, bulk data and status messages).
+//!
+//! Two methods run once per heartbeat interval. `count_silence` advances the failure detectors.
+//! `send_statuses` applies the routes that the route table has chosen, and sends the status messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -159,7 +163,8 @@ impl Peers {
         for (&node, peer) in peers.iter() {
             peer.check_echoes(context, node);
 
-            // A lane that cannot connect needs another route, however well the other one works.
+            // Count the route as working only if the bulk lane is not down. A lane that cannot connect
+            // needs another route, however well the control lane works.
             if peer.control.take_delivery() && !peer.bulk.is_down() {
                 context.status.routes().record_delivery(node);
             }

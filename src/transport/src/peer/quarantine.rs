@@ -1,5 +1,5 @@
-//! Detects a node that runs in two processes at once, and excludes both from the cluster
-//! (`docs/design/membership.md`).
+//! Detects a node that runs in two processes at once, for example from a copied data directory, and
+//! excludes both processes from the cluster (`docs/design/membership.md`).
 //!
 //! Each of the processes may have voted or acknowledged entries without the other's knowledge, so Raft can
 //! trust neither. A message from another process proves nothing, because it may be a late one from before a
@@ -7,8 +7,8 @@
 //! peer. Two processes have run at once if each responds to a challenge that was sent after the other had
 //! connected.
 //!
-//! The node is then *duplicated* for good. Every node that knows this refuses its connections, and passes the
-//! knowledge on to its own peers, so no quorum is needed. The layer above stores it on disk.
+//! The node is then permanently *duplicated*. Every node that knows this refuses its connections, and
+//! passes the knowledge on to its own peers, so no quorum is needed. The layer above stores it on disk.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -148,13 +148,15 @@ pub(super) async fn enforce(shared: Arc<TransportShared>) {
     }
 }
 
-/// The id of a node outside this cluster means nothing here, so such a node is neither challenged nor
-/// refused.
+/// Returns whether a peer belongs to this node's cluster. The id of a node outside this cluster means
+/// nothing here, so such a node is neither challenged nor refused.
 fn is_member(context: &TransportContext, peer: &AcceptedPeer) -> bool {
     context.is_same_cluster(peer.cluster)
 }
 
-/// A duplicated peer learns the reason when it connects again, from [`Quarantine::refusal_of`].
+/// Closes a peer's connection if that peer or this node is duplicated. Otherwise sends it the list of
+/// duplicated nodes. A duplicated peer learns the reason when it connects again, from
+/// [`Quarantine::refusal_of`].
 fn inform_or_close(context: &TransportContext, peer: &AcceptedPeer) {
     let nodes = context.quarantine.nodes.borrow().clone();
     if excludes(context, peer.node) {

@@ -1,8 +1,10 @@
-//! Decides when a TLS connection is replaced because it uses an outdated certificate
-//! (`docs/design/security.md`). Otherwise the removal of the old CA would close all connections at once.
+//! Decides when a TLS connection is replaced (*renewed*) because it uses an outdated certificate
+//! (`docs/design/security.md`). Connections are renewed one at a time. Without renewal, the later removal
+//! of the old CA would close all of them at once.
 //!
 //! The end that makes the calls always performs the replacement. The other end requests it with a `Reopen`
-//! frame. A relay cannot send frames, so the node that has connected to it watches its certificate.
+//! frame. A relay only copies bytes and cannot send that frame, so the node that has connected to the relay
+//! watches the relay's certificate instead.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -65,8 +67,9 @@ pub(super) async fn schedule(
         () = context.renewals.relay_certificate_changed(relay, &session) => {}
     }
 
-    // The lock has a time limit, so that a peer which is paused or refuses the new certificate cannot keep
-    // the other connections on the old one. The request and the switch each add a round trip to the dial.
+    // The lock is held for a fixed time, and not until the renewal succeeds. Otherwise a peer which is
+    // paused or refuses the new certificate could keep the other connections on the old one. The time
+    // covers the dial, and one more round trip each for the `Reopen` request and the switch.
     let in_progress = context.renewals.in_progress.lock().await;
     start();
     sleep(RENEWAL_HEARTBEATS * context.heartbeat + (DIAL_ROUND_TRIPS + 2) * context.round_trip(peer)).await;

@@ -1,16 +1,19 @@
-//! The route table: decides how this node connects to each peer (`docs/design/transport.md`). Pure: probe
-//! results and the passing of time are arguments.
+//! The route table: decides how this node connects to each peer (`docs/design/transport.md`). It does no
+//! I/O: probe results and the passing of time are arguments. Routes affect only availability, never safety.
 //!
-//! Each node probes its direct link to every peer with status messages, which carry its view of its links.
-//! From these reports a node knows which peers can relay for it, as in the overlay of Alfatafta et al.,
-//! "Toward a Generic Fault Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Time is counted
-//! in heartbeats, so a process pause of any length counts as one, and breaks no link. Only the evidence that
-//! a link works ages by the clock, so a node that has been paused confirms none. Routes affect only
-//! availability.
+//! Each node probes its direct link to every peer with status messages, which the peer echoes in its own
+//! statuses. A status also carries the sender's *report*, its view of its links. From these reports a node
+//! knows which peers can relay for it, as in the overlay of Alfatafta et al., "Toward a Generic Fault
+//! Tolerance Technique for Partial Network Partitioning" (OSDI 2020). Idle links are probed at a slow rate,
+//! and links that matter for a decision at the *full rate*, once per heartbeat interval.
 //!
-//! A link can also pass those probes and yet carry no data. An overdue echo ([`super::echo`]) raises that
-//! suspicion, and a burst of full packets ([`super::burst`]) decides it. Both ends then treat the link as
-//! broken, except that they keep using it if there is no other route.
+//! Time is counted in those intervals, so a pause of this process counts as one, however long it is, and
+//! makes no link look broken. Only the evidence that a link works ages by the clock, so a node that has
+//! been paused does not offer itself as a relay on outdated evidence.
+//!
+//! A link can also be *narrow*: it passes those probes and yet carries no data. An overdue echo call
+//! ([`super::echo`]) raises that suspicion, and a *burst* of full packets ([`super::burst`]) decides it.
+//! Both ends then treat the link as broken, except that they keep using it if there is no other route.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -46,15 +49,16 @@ pub struct PeerLink {
     pub direct_ms: Option<u32>,
     /// The round trip over `route`, in ms. `None` if no route works.
     pub round_trip_ms: Option<u32>,
-    /// Whether the direct link is probed at the full rate, and has worked a moment ago. Otherwise it may have
-    /// been broken for a while, and is no hop for a new route.
+    /// Whether the direct link is probed at the full rate, and has worked a moment ago. Otherwise it may
+    /// have been broken for a while, so it must not become a hop of a new route through a relay.
     pub is_monitored: bool,
     /// Whether this node has found that the direct link carries probes, but not a burst of full packets. It
     /// drops large packets, or has too little bandwidth.
     pub is_narrow: bool,
     /// Whether the direct link is about to be tested with a burst, and so may prove to be narrow.
     pub awaits_burst: bool,
-    /// How often an echo to the peer has been overdue. A change makes the peer test its end of the route.
+    /// How often an echo call to the peer has been overdue. An increase makes the peer test its end of the
+    /// route.
     pub overdue_echoes: u32,
 }
 
@@ -91,9 +95,10 @@ pub type LinkReport = BTreeMap<NodeId, PeerLink>;
 pub(super) struct RouteTable {
     node: NodeId,
     peers: BTreeMap<NodeId, PeerPath>,
-    /// The peers to which this node's direct link is impaired, or about to count as broken.
+    /// The peers to which this node's direct link is impaired (not in use, broken, narrow or slow), or
+    /// about to count as broken.
     doubtful: Vec<NodeId>,
-    /// The peers to which another node reports an impaired link.
+    /// The peers to which another node reports an impaired link, so that it may need this node as a relay.
     sought: BTreeSet<NodeId>,
 }
 
@@ -104,7 +109,8 @@ struct PeerPath {
     samples: VecDeque<u32>,
     /// The intervals since a direct probe got a response.
     silent_for: u32,
-    /// The further intervals for which the peer has announced silence. They do not count.
+    /// The further intervals for which the peer has announced silence. They do not count towards
+    /// `silent_for` and `report_age`.
     excused: u32,
     /// Whether the peer's last status announced no silence.
     has_full_rate: bool,
@@ -190,8 +196,9 @@ impl RouteTable {
         path.silent_for = 0;
     }
 
-    /// Records a status on the direct link that echoes nothing new. If it ends a silence, the peer has been
-    /// paused, and may not have read the probes yet.
+    /// Records a status on the direct link that responds to no new probe. If this status ends a silence,
+    /// the peer has been paused and may not have read the probes yet, so the missed probes are not counted
+    /// against the link.
     pub(super) fn record_missing_echo(&mut self, peer: NodeId) {
         if let Some(path) = self.peers.get_mut(&peer).filter(|path| path.report_age >= PROBES_MISSED_MAX) {
             path.silent_for = 0;
@@ -205,7 +212,7 @@ impl RouteTable {
         }
     }
 
-    /// Records a status, which has a report only if that has changed.
+    /// Records a status. It contains a report only if the peer's report has changed.
     pub(super) fn record_status(&mut self, peer: NodeId, excused: u32, report: Option<LinkReport>) {
         let Some(path) = self.peers.get_mut(&peer) else { return };
         path.excused = excused;
@@ -218,7 +225,8 @@ impl RouteTable {
         path.impaired = report.iter().filter(|(_, link)| link.is_impaired()).map(|(&to, _)| to).collect();
         path.report = Some(report);
 
-        // The peer can test only the links that it connects over. This node tests the rest of its route.
+        // The peer has had another overdue echo call to this node. It can test only the links that it
+        // connects over, so this node tests the rest of the peer's route.
         if let Some((before, now)) = before.zip(now)
             && now.overdue_echoes > before.overdue_echoes
         {
@@ -230,9 +238,9 @@ impl RouteTable {
         }
     }
 
-    /// Returns whether a late echo from a peer would be the fault of its connection. It is not if the peer is
-    /// paused or cut off. On a link that is known to be narrow, a new connection would only lose the data
-    /// that has crossed so far.
+    /// Returns whether a late response to an echo call would be the fault of the connection to the peer. It
+    /// is not if the peer is paused or cut off. This is also `false` on a link that is known to be narrow,
+    /// because reopening the connection would only lose the data that has crossed so far.
     pub(super) fn expects_echoes(&self, peer: NodeId) -> bool {
         let link = self.link(peer);
         link.round_trip_ms.is_some() && !self.uses_narrow_link(link.route, peer)
@@ -366,8 +374,9 @@ impl RouteTable {
         self.is_doubtful(peer) || self.sought.contains(&peer) || self.doubtful.iter().any(could_relay)
     }
 
-    /// Returns whether the links differ from an earlier report in a way that matters to other nodes. A hop is
-    /// withdrawn at once, but offered only when a node seeks it.
+    /// Returns whether the links differ from an earlier report in a way that matters to other nodes. A link
+    /// that stops being monitored is reported at once, because it can no longer serve as a hop for a relay.
+    /// One that becomes monitored is reported only if another node needs a relay to that peer.
     pub(super) fn has_changed_since(&self, report: &LinkReport) -> bool {
         let differs = |now: Option<u32>, before: Option<u32>| match now.zip(before) {
             Some((now, before)) => now.abs_diff(before) > ROUND_TRIP_JITTER_MS + before / 8,
@@ -386,7 +395,7 @@ impl RouteTable {
     }
 
     /// Ends one heartbeat interval, and chooses the routes for the next. `has_recent_echo` says whether a
-    /// peer's last echo is recent by the clock, for a link with the given round trip.
+    /// peer's last response to a probe is recent by the clock, for a link with the given round trip.
     pub(super) fn tick(&mut self, has_recent_echo: impl Fn(NodeId, Duration) -> bool) {
         self.doubtful.clear();
         self.sought.clear();
@@ -402,7 +411,7 @@ impl RouteTable {
             path.narrow_for = if is_narrow_and_used { path.narrow_for.saturating_add(1) } else { 0 };
             path.link.direct_ms = probed_ms.filter(|_| !is_narrow);
 
-            // Pauses of either node inflate most samples, but not the smallest.
+            // Use the smallest sample, because pauses of either node inflate most of the others.
             let round_trip = Duration::from_millis(path.samples.iter().min().map_or(0, |&ms| ms.into()));
             path.link.is_monitored = path.has_full_rate && has_recent_echo(peer, round_trip);
 
@@ -448,8 +457,8 @@ impl RouteTable {
             (Route::Direct, _) if delivers => {
                 is_outdone(path.samples.iter().min().copied()).then_some(REROUTE_AFTER)
             }
-            // Without the delay, a peer that has just failed would still look reachable in the reports of the
-            // others.
+            // Wait before leaving a broken direct link. Without the delay, a peer that has just failed
+            // would still look reachable in the reports of the others.
             (Route::Direct, _) => Some(REROUTE_AFTER),
             _ if current_ms.is_none() && !delivers => Some(0),
             // A change of route fails the calls in flight, so it must not follow every recovery of a flapping
@@ -635,7 +644,8 @@ impl Connectivity {
         self.0.values().any(|links| links.get(&node).is_some_and(|link| link.direct_ms.is_some()))
     }
 
-    /// Either end may open the connection, because the other can use it in reverse.
+    /// Returns the shortest direct round trip between two nodes, in ms. Either end may open the connection,
+    /// because the other can use it in reverse.
     fn between(&self, one: NodeId, other: NodeId) -> Option<u32> {
         if one == other {
             return Some(0);

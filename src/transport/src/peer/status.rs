@@ -1,9 +1,13 @@
 //! Status messages, the periodic traffic between two nodes (`docs/design/transport.md`).
 //!
-//! A status needs no response. It echoes the time of the last one from the other side, with the time since
-//! that arrived, which yields the round trip as in NTP's symmetric mode (RFC 5905). Only [`Lane::Liveness`]
-//! is timed. That lane is never relayed and needs the event loop of neither node, so it measures the network
-//! alone.
+//! A status shows that its sender is alive, and carries the sender's view of its links and its node report.
+//! Idle nodes send one at a slow rate. If either needs it, they send one in every heartbeat interval, which
+//! is the *full rate*.
+//!
+//! A status needs no response. It echoes the timestamp of the last status from the other side, with the
+//! time since that status arrived, which yields the round trip as in NTP's symmetric mode (RFC 5905). Only
+//! [`Lane::Liveness`] is timed. That lane is never relayed and needs the event loop of neither node, so it
+//! measures the network alone.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -27,7 +31,8 @@ use super::routes::{LinkReport, RouteTable};
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Status {
     sent: Timestamp,
-    /// The last status that arrived on the receiver's own liveness connection, and its age in µs.
+    /// The timestamp of the last status that arrived on the liveness connection which the receiver has
+    /// opened, and how long ago it arrived, in µs.
     echo: Option<(Timestamp, u64)>,
     /// The heartbeat intervals for which the sender may now be silent. It is 0 at the full rate.
     pub(super) excused: u32,
@@ -51,8 +56,8 @@ pub(super) struct StatusFlags {
     pub(super) wants_full_rate: bool,
     /// The sender needs proof that its calls can get a response.
     pub(super) wants_pong: bool,
-    /// The bytes of the receiver's calls that have reached the sender. They show that a late echo only waits
-    /// behind a large value.
+    /// The bytes of the receiver's calls that have reached the sender. If they grow, a late echo call (see
+    /// the module `echo`) only waits behind a large value, and the connection is not stuck.
     pub(super) arrived: ArrivedBytes,
 }
 
@@ -63,7 +68,8 @@ struct Timestamp {
     uptime_us: u64,
 }
 
-/// Counters that start at the process number, so that those of a restarted node are new.
+/// The version numbers of a node's link view and of its node report. They start at the random process
+/// number, so that those of a restarted node differ from the earlier ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Versions {
     links: u64,
@@ -83,7 +89,7 @@ pub(super) struct StatusExchange {
     pub(super) reports: watch::Sender<BTreeMap<NodeId, Bytes>>,
     /// The peers that wait for this node to connect on their behalf.
     pub(super) reverse_peers: watch::Sender<Vec<NodeId>>,
-    /// A copy that requests read without a lock.
+    /// A copy of the route table's longest round trip, which requests read without a lock.
     longest_round_trip_ms: AtomicU32,
 }
 
@@ -184,7 +190,8 @@ impl StatusExchange {
         Some(self.encode(state, &state.peers[&node], flags))
     }
 
-    /// Returns the response to a member of the cluster whose address this node has not learned yet.
+    /// Returns a status in response to one from a member of the cluster whose address this node has not
+    /// learned yet. That member gets no periodic statuses, so it could not measure the link otherwise.
     pub(super) fn respond_to(&self, status: &Status) -> PeerFrame {
         let peer = PeerExchange {
             to_echo: Some((status.sent, Instant::now())),
@@ -230,7 +237,8 @@ impl StatusExchange {
                 peer.to_echo = Some((status.sent, Instant::now()));
             }
             if let Some(round_trip) = self.measure(peer, &status) {
-                // The status may have waited in the socket while this process was paused.
+                // Do not use the arrival time, because the status may have waited in the socket while this
+                // process was paused.
                 peer.echo_sent_at = Instant::now().checked_sub(round_trip);
                 routes.record_round_trip(node, round_trip);
             } else {
@@ -261,7 +269,8 @@ impl StatusExchange {
         Ok(status)
     }
 
-    /// Returns the round trip, unless the peer has received nothing new.
+    /// Returns the round trip that a status shows. Returns `None` if it echoes nothing of this process, or
+    /// only repeats an old echo.
     fn measure(&self, peer: &mut PeerExchange, status: &Status) -> Option<Duration> {
         let (sent, held_us) = status.echo.filter(|(sent, _)| sent.process == self.process)?;
         let held = Duration::from_micros(held_us);

@@ -1,6 +1,6 @@
 //! A small certificate authority (CA) for development, tests, and clusters without their own PKI.
 //!
-//! Pure, except for the random numbers in keys: the caller provides the time and handles the files.
+//! It does no I/O and reads no clock: the caller provides the time and handles the files.
 
 use quorate_runtime::random;
 use rcgen::{

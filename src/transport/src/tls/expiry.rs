@@ -1,7 +1,9 @@
-//! Finds out when a certificate stops working because it, or a CA that it depends on, expires. Pure.
+//! Finds out when a certificate stops working because it, or a CA that it depends on, expires. The caller
+//! provides the certificates, so this module does no I/O.
 //!
 //! The files may contain CAs that the certificate does not depend on, and several certificates of one CA,
-//! which are renewed or cross-signed. A verifier needs only one valid chain, so the longest-lived one counts.
+//! which are renewed or cross-signed. A verifier needs only one valid chain, so the longest-lived one
+//! counts.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -67,7 +69,8 @@ fn best_chain(candidates: &[Candidate<'_>], index: usize, below: &mut Vec<usize>
 fn issuers(candidates: &[Candidate<'_>], subject: &Candidate<'_>) -> Vec<usize> {
     let mut found: Vec<usize> = (0..candidates.len()).filter(|&at| candidates[at].signed(subject)).collect();
 
-    // Clients usually have only the root. A newer intermediate in this node's CA file does not help them.
+    // If this node presents an issuer, ignore the other intermediates. Clients usually have only the root,
+    // so a newer intermediate in this node's CA file does not help them.
     if found.iter().any(|&at| candidates[at].is_presented) {
         found.retain(|&at| candidates[at].is_presented || candidates[at].is_root());
     }

@@ -1,4 +1,8 @@
 //! A TLS identity: the certificate in use for new handshakes, with hot reload.
+//!
+//! A node has one identity for clients and one for peers. `Identity::reload` reads the files again, and
+//! switches to them only if they pass its checks, so that faulty files do not replace a working
+//! certificate.
 
 use std::sync::{Arc, OnceLock};
 
@@ -59,11 +63,13 @@ pub struct Identity {
     pub(super) current: watch::Sender<Arc<CurrentIdentity>>,
     /// Whether a reloaded certificate must pass the CA file.
     is_verified_at_reload: bool,
-    /// Why peers would refuse the certificate in use, if they would have done so ever since it was loaded.
+    /// Why peers would refuse the certificate in use. It is set if the check against the CA file failed at
+    /// startup, and stays set until that check passes.
     unverified: Mutex<Option<String>>,
     /// Why the current TLS files were rejected. Kept so that the reason is logged only once.
     refused: Mutex<Option<String>>,
-    /// The address for which every reloaded certificate must be valid, once the one in use is.
+    /// The node's advertised peer address. It is set once the certificate in use is known to be valid for
+    /// it, and every reloaded certificate must then be valid for it too.
     address: OnceLock<String>,
     pub(super) metrics: Arc<TlsMetrics>,
 }
@@ -293,8 +299,8 @@ impl CurrentIdentity {
     }
 }
 
-/// Describes a failed verification. The text of rustls can contain the present time, so that one problem
-/// would be logged and counted at every reload.
+/// Describes a failed verification in a text that does not change. The text of rustls can contain the
+/// present time, so the same problem would look new, and be logged and counted again, at every reload.
 fn explain(error: &rustls::Error) -> String {
     use CertificateError as E;
     let rustls::Error::InvalidCertificate(error) = error else { return error.to_string() };

@@ -28,7 +28,8 @@ impl Session {
         identity: &Identity,
         handshake: impl Future<Output = Result<Box<TlsStream>, E>>,
     ) -> Result<(Box<TlsStream>, Arc<Self>), E> {
-        // A reload during the handshake must count as a later one, because it may have come too late for it.
+        // Subscribe before the handshake. A reload during the handshake may come too late for it, so it
+        // must count as a change after the handshake.
         let reloads = identity.current.subscribe();
         let original = identity.current();
         let stream = handshake.await?;

@@ -31,7 +31,7 @@ async fn frames_of_all_sizes_round_trip() {
     assert!(matches!(reader.read(&mut far, FRAME_BYTES_MAX).await, Err(CloseReason::Closed)));
 }
 
-/// Sends one frame, takes none.
+/// A connection end that sends one frame and receives none.
 struct Once {
     frame: parking_lot::Mutex<Option<PeerFrame>>,
     wake: Notify,

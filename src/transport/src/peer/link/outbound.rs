@@ -1,8 +1,9 @@
-//! One connection of a link, and its replacement after a change of certificates.
+//! One connection of a link, and its replacement (*renewal*) after a change of certificates.
 //!
 //! The old connection still works then, so no call needs to fail. Once the new one is open, the old one is
-//! *retired*: it sends what was queued, followed by an echo, and stays open until its calls have ended. The
-//! new one starts to send when the echo has returned, so the peer handles all calls in order.
+//! *retired*: it sends what was queued, followed by an *echo* (a call to which the peer's transport
+//! responds at once), and stays open until its calls have ended. The new one starts to send when the echo
+//! has returned, so the peer handles all calls in order.
 
 use std::future::pending;
 use std::ops::RangeInclusive;
@@ -58,8 +59,9 @@ impl OutboundConnection {
         self.is_renewing.load(Ordering::Relaxed)
     }
 
-    /// Waits until a certificate has changed and a new connection from `source` is open. In reverse, it only
-    /// requests that connection, which the link then receives like any other.
+    /// Waits until a certificate has changed and a new connection from `source` is open. If the peer opens
+    /// the connections (`Source::Reverse`), this only requests a new one and never returns; the link then
+    /// receives that connection like any other.
     pub(super) async fn renewal(&self, session: Option<Arc<Session>>, source: &Source) -> Dialled {
         if session.is_none() {
             return pending().await;
@@ -105,7 +107,8 @@ impl OutboundConnection {
         let link = Arc::clone(&self.link);
         let echo = self.claim_queue();
 
-        // Statuses need no order, and must not wait.
+        // Wait for the echo, except on the liveness lane: its status messages need no order, and must not
+        // be delayed.
         if link.lane != Lane::Liveness {
             tokio::select! {
                 biased;

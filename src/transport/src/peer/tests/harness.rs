@@ -102,7 +102,7 @@ pub(super) async fn call(from: &Transport, node: u64, body: &'static str) -> Res
     from.call(node, Lane::Control, 0, Bytes::from_static(body.as_bytes()), LONG).await
 }
 
-/// Gives way to other tasks until `done`.
+/// Yields to other tasks until `done` returns `true`.
 pub(super) async fn until(mut done: impl FnMut() -> bool) {
     let wait = async {
         while !done() {

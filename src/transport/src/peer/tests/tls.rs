@@ -55,13 +55,13 @@ impl TestCa {
     }
 }
 
-/// From two days ago until so many hours from now.
+/// Returns a validity period from two days ago until `hours` from now.
 fn for_hours(hours: i64) -> Validity {
     let now_s = wall_ms() / 1000;
     Validity { not_before_s: now_s - 2 * 86_400, not_after_s: now_s.saturating_add_signed(hours * 3600) }
 }
 
-/// Node 1 with the one network, which knows node 2 with the other.
+/// Returns node 1 on the network `one` and node 2 on the network `two`. Node 1 knows node 2.
 async fn pair_on(one: Net, two: Net) -> (Transport, Transport) {
     // Heartbeats would hide a missing flush.
     let tuning = Tuning { keepalive: 10 * LONG, ..Tuning::default() };
@@ -133,7 +133,7 @@ async fn client_certificate_is_rejected_as_a_peer() {
     let (one, two) = pair_on(signed.net(CertificatePurpose::Client, 24), signed.node()).await;
     not_sent(call(&one, 2, "x").await);
     assert_eq!(two.stats().frames_in, 0);
-    // Nor does one that is dialled.
+    // A node with a client's certificate is also refused when it is the one that is dialled.
     let (one, _two) = pair_on(signed.node(), signed.net(CertificatePurpose::Client, 24)).await;
     not_sent(call(&one, 2, "x").await);
 }
