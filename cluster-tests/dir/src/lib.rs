@@ -1,7 +1,8 @@
-//! Temporary data directories for tests, in memory if there is room.
+//! Temporary data directories for tests, on a tmpfs if it has enough free space.
 //!
 //! A node syncs every write, and sled syncs the whole machine whenever it opens a database. On a disk, each
-//! test therefore waits for the writes of all others. Durability is tested on fault-injecting disks instead.
+//! test therefore waits for the writes of all others. Durability is tested on fault-injecting disks
+//! instead.
 
 #![forbid(unsafe_code)]
 
@@ -11,11 +12,12 @@ use rustix::fs::{Access, access, statvfs};
 use tempfile::TempDir;
 
 const TMPFS: &str = "/dev/shm";
-/// Enough for several clusters and the space that their nodes keep free. Containers often have only 64 MiB.
+/// The free space that the tmpfs must have to be used. It is enough for several clusters and the space that
+/// their nodes keep free. Containers often have only 64 MiB.
 const FREE_BYTES_MIN: u64 = 3 << 30;
 
-/// Returns `TMPDIR` if it is set, or else `/dev/shm` if it has room, or else the system's temporary
-/// directory.
+/// Returns `TMPDIR` if it is set, or else `/dev/shm` if it has enough free space, or else the system's
+/// temporary directory.
 pub fn root() -> PathBuf {
     let has_room = statvfs(TMPFS).is_ok_and(|fs| fs.f_bavail.saturating_mul(fs.f_frsize) >= FREE_BYTES_MIN);
     if std::env::var_os("TMPDIR").is_none() && has_room && access(TMPFS, Access::WRITE_OK).is_ok() {
