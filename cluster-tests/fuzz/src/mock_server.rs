@@ -1,4 +1,6 @@
-//! A mock server that executes command plans directly against one group's map.
+//! A mock server for the fuzzer. It translates each Redis command to a plan (the reads or writes that
+//! execute it) as a real node does, and executes the plan directly against the state machine of one group,
+//! without a network or Raft.
 
 use std::collections::BTreeSet;
 

@@ -71,7 +71,8 @@ impl Mutator {
         let mut args = vec![spec.name.as_bytes().to_vec()];
         args.extend((0..needed + extra).map(|_| self.argument()));
 
-        // Random arguments almost never form a counted list.
+        // Random arguments almost never form a valid list of the form `KEYWORD count element…`, so most of
+        // the time one is built for the commands that need it.
         if let Some((before, keyword)) = counted_list(spec.name)
             && self.below(4) > 0
         {
@@ -96,7 +97,8 @@ impl Mutator {
             args.extend(tail.split(' ').map(Vec::from));
         }
 
-        // Mostly use one key per data type, or most commands would fail with `WRONGTYPE`.
+        // Usually give the command the key that is reserved for its data type. Otherwise most commands
+        // would fail with `WRONGTYPE`.
         let own_key = match spec.group {
             "hash" | "list" | "set" | "sorted-set" | "stream" => Some(spec.group.as_bytes().to_vec()),
             _ => None,
