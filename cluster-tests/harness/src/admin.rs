@@ -47,10 +47,7 @@ pub async fn group(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> {
     call(node, Method::GET, &format!("/v1/cluster/groups/{group}"), Value::Null).await?.parse()
 }
 
-/// A node's own replica of a group, with its digest.
-///
-/// # Errors
-/// The request fails, or the response has an error status or a malformed body.
+/// A node's own replica of a group, with its digest: a hash of its state, by which replicas are compared.
 pub async fn replica(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> {
     let path = format!("/v1/cluster/groups/{group}?local=true&digest=true");
     call(node, Method::GET, &path, Value::Null).await?.parse()
@@ -93,10 +90,11 @@ pub async fn data_groups(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
     Ok(view.groups.iter().map(|group| u64::from(group.id)).filter(|id| *id != 0).collect())
 }
 
-/// The group a key belongs to.
+/// Returns the group that a key belongs to. It finds the group by writing the key, which overwrites its
+/// value.
 ///
 /// # Errors
-/// No node is running, the request fails, or the response names no group. The request overwrites the key.
+/// No node is running, the request fails, or the response names no group.
 pub async fn group_of(cluster: &Cluster, key: &str) -> anyhow::Result<u64> {
     let (_, node) = *cluster.endpoints().first().context("no node runs")?;
     let path = format!("/v1/kv/default/{key}");

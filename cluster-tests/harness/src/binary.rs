@@ -22,7 +22,8 @@ pub fn quorate() -> anyhow::Result<PathBuf> {
     DEFAULT.get().cloned().context("no server binary to test; use `cargo test`, or set QUORATE_BIN")
 }
 
-/// Names the binary for a program that is not a test. Only the first call has an effect.
+/// Sets the server binary to use when Cargo has not provided one, as in a program that is not a test. Only
+/// the first call has an effect.
 pub fn set_default(path: PathBuf) {
     DEFAULT.get_or_init(|| path);
 }

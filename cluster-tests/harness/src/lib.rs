@@ -1,20 +1,21 @@
-//! Jepsen-style tests for Quorate: run real nodes, inject faults, record what clients observe, and check it.
+//! The test harness: Jepsen-style tests that run real Quorate nodes, inject faults, record what clients
+//! observe, and check it.
 //!
-//! A test starts a [`cluster`], runs a [`workload`] while it injects faults, and passes the recorded history
-//! to `quorate-checker`.
+//! A test starts a [`cluster`], runs a [`workload`] while it injects faults, and passes the recorded
+//! history of client operations to `quorate-checker`.
 //!
 //! - [`disk`]: disk fault injection for real processes (lost and torn writes, I/O errors, disk full);
 //! - [`cluster`]: local `quorate` processes and the faults injected into them;
 //! - [`netns`]: a network namespace per node, for network fault injection;
 //! - [`memory`]: checks that nodes stay within their memory limits;
 //! - [`repair`]: replaces a node of a full cache under load;
-//! - [`nemesis`]: seeded rounds that combine all these faults;
+//! - [`nemesis`]: combines all these faults at random, from a seed;
 //! - [`failover`]: checks that clients do not notice the failure of a leader;
 //! - [`http`], [`client`]: an HTTP client that classifies every response as `ok`, `fail` or `unknown`;
 //! - [`admin`]: cluster status queries and membership changes;
 //! - [`workload`]: concurrent clients that record a history until stopped; [`fault_free_run`] runs them
 //!   without faults;
-//! - [`report`]: human-readable fault timelines and run summaries.
+//! - [`report`]: human-readable fault timelines and test summaries.
 //!
 //! The nodes are separate processes, which the harness observes from outside, as clients and operators do.
 

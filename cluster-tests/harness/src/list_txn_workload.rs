@@ -1,6 +1,7 @@
-//! A Redis protocol workload of list transactions across all groups, mixing scripts, `MULTI`, `MGET` and
-//! single commands. Pipelines combine them with `SET` and `MSET`. [`quorate_checker::transactions`] checks
-//! the history.
+//! A Redis protocol workload that tests whether transactions across groups are strictly serialisable. Its
+//! clients append unique numbers to lists, which are stored as strings, and read whole lists. They mix
+//! scripts, `MULTI`, `MGET` and single commands, and their pipelines also contain `SET` and `MSET`.
+//! [`quorate_checker::transactions`] checks the history.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -33,13 +34,14 @@ const LISTS_MAX: usize = 4;
 /// The methods of transactions that are sent alone.
 const METHODS: [TxnMethod; 5] =
     [TxnMethod::Script, TxnMethod::DiscoveringScript, TxnMethod::Multi, TxnMethod::Single, TxnMethod::Read];
-/// The share of requests that are pipelines.
+/// The fraction of requests that are pipelines.
 const PIPELINE_SHARE: f64 = 0.4;
 /// The range of the number of transactions in a pipeline.
 const PIPELINE_TRANSACTIONS: std::ops::RangeInclusive<usize> = 2..=4;
 /// Most lists in one transaction of a pipeline.
 const PIPELINED_LISTS_MAX: usize = 2;
-/// The methods of transactions in a pipeline, repeated by weight. Scripts are rare, because they end a batch.
+/// The methods of transactions in a pipeline, repeated by weight. Scripts are rare, because a script ends
+/// the node's current batch of pipelined commands.
 const PIPELINED_METHODS: [TxnMethod; 8] = [
     TxnMethod::Single,
     TxnMethod::Single,
@@ -50,7 +52,8 @@ const PIPELINED_METHODS: [TxnMethod; 8] = [
     TxnMethod::Multi,
     TxnMethod::Script,
 ];
-/// How many of the newest lists of `SET` and `MSET` are read. Their writes are often still in flight.
+/// How many of the lists most recently created by `SET` and `MSET` are read. The writes of these lists are
+/// often still in flight.
 const RECENT_SET_LISTS: u64 = 3;
 /// Longest pause between two requests of a client.
 const PAUSE_MS_MAX: u64 = 40;

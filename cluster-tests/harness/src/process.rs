@@ -72,7 +72,7 @@ impl Process {
         Ok(Self { child, leftovers })
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL, and waits until the process is gone.
     ///
     /// # Errors
     /// The process cannot be signalled or waited for.

@@ -1,8 +1,9 @@
-//! An HTTP API client that classifies every operation as `ok`, `fail` or `unknown`.
+//! The HTTP client of the test workloads. It classifies the outcome of every operation for the checker:
+//! `ok` (it took effect), `fail` (it certainly did not) or `unknown` (it may have).
 //!
 //! A 2xx response is `ok`, as are a miss and a failed condition, which are definite results. An error with
-//! outcome `not_applied` or a refused connection is `fail`. Everything else is `unknown`, except that a read
-//! without a response is `fail`, since it has no effect.
+//! outcome `not_applied` or a refused connection is `fail`. Everything else is `unknown`, except that a
+//! read without a response is `fail`, since it has no effect.
 
 mod request;
 mod resp;
@@ -97,8 +98,9 @@ impl Client {
         self.http.opened(node)
     }
 
-    /// Whether this request sets `max_staleness`; every second one does. A node that cannot bound its
-    /// staleness rejects those and serves the others without a bound, so both cases are tested.
+    /// Whether this request sets `max_staleness`; every second request does. A node that does not know how
+    /// stale its replica is rejects a local read with this limit, and serves one without it, so both cases
+    /// are tested.
     fn should_limit_staleness(&mut self) -> bool {
         self.requests += 1;
         self.requests.is_multiple_of(2)

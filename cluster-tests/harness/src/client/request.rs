@@ -1,4 +1,4 @@
-//! Builds the HTTP requests for history operations.
+//! Translates the operations that a test client records in its history into requests of the HTTP API.
 
 use bytes::Bytes;
 use http_body_util::Full;

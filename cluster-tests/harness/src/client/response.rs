@@ -1,4 +1,5 @@
-//! Classifies HTTP responses and transport errors as operation outcomes.
+//! Classifies HTTP responses and transport errors as operation outcomes: `Ok` if the response is a definite
+//! result, `Fail` if the operation certainly had no effect, and `Unknown` otherwise.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

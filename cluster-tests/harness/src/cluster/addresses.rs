@@ -21,7 +21,8 @@ impl Cluster {
         ensure!(node.process.is_none(), "node {id} is still running");
         for addr in [&mut node.http, &mut node.peer].into_iter().chain(&mut node.resp) {
             match addr.ip() {
-                // Other nodes know the port along with the name, so only the IP address changes.
+                // The other nodes have stored this node's host name and port, so only the IP address may
+                // change.
                 IpAddr::V4(ip) if named => addr.set_ip(Ipv4Addr::from_bits(ip.to_bits() + 1).into()),
                 _ => *addr = ports::free()?,
             }

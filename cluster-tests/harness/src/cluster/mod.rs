@@ -43,8 +43,8 @@ pub const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a whole test, so that a hang fails it.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Maximum number of tests that run processes concurrently. A few overlap well because they mostly wait; with
-/// more, elections would fail for lack of CPU time.
+/// Maximum number of tests that run processes concurrently. A few tests can share the machine because they
+/// mostly wait; with more, elections would fail for lack of CPU time.
 const CONCURRENT_TESTS_MAX: u32 = 2;
 static PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_TESTS_MAX as usize);
 
@@ -267,7 +267,7 @@ impl Cluster {
         .await?
     }
 
-    /// kill -9.
+    /// Kills a node with SIGKILL.
     ///
     /// # Errors
     /// The node is not running, or cannot be signalled.
@@ -277,7 +277,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// kill -9 of every running node at once: all are signalled before any is waited for.
+    /// Kills all running nodes at the same moment: all are paused before any gets SIGKILL.
     ///
     /// # Errors
     /// A node has already exited, or cannot be signalled.
@@ -286,7 +286,7 @@ impl Cluster {
         self.crash(&running, None)
     }
 
-    /// SIGSTOP.
+    /// Pauses a node with SIGSTOP.
     ///
     /// # Errors
     /// The node is not running, or cannot be signalled.
@@ -294,7 +294,7 @@ impl Cluster {
         self.process(id)?.pause()
     }
 
-    /// SIGCONT.
+    /// Resumes a paused node with SIGCONT.
     ///
     /// # Errors
     /// The node is not running, or cannot be signalled.

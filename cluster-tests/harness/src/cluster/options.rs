@@ -29,8 +29,8 @@ pub enum NetworkMode {
     },
 }
 
-/// A starting node fills two segments with zeros. At the default size, that delays syncs for seconds on a
-/// slow disk.
+/// The size of a log segment in tests. A starting node fills two segments with zeros. At the server's
+/// default size, that delays syncs for seconds on a slow disk.
 const LOG_SEGMENT: u64 = 4 << 20;
 
 /// Options for starting a test cluster.
@@ -54,8 +54,8 @@ pub struct Options {
     pub memory_max: Option<u64>,
     /// The cgroup memory limit at which the kernel kills a node, in bytes; see [`super::memory_limit`].
     pub memory_limit: Option<u64>,
-    /// Milliseconds after which others replace a node that is down. `None`: replicas and leaders stay where
-    /// the test puts them.
+    /// Milliseconds after which the cluster moves the replicas of a node that is down to other nodes.
+    /// Setting it also enables rebalancing. `None`: replicas and leaders stay where the test puts them.
     pub replace_after: Option<u64>,
     /// Milliseconds between consistency checks.
     pub verify_interval: Option<u64>,
@@ -74,7 +74,8 @@ pub struct Options {
     pub boot_ids: bool,
     /// Whether the nodes' wall clocks can be stepped ([`super::clocks::fake_time`]).
     pub fake_wall: bool,
-    /// Whether no other test may run processes meanwhile, because this one fails if a request times out.
+    /// Whether no other test may run processes at the same time. Set it for a test that fails if a request
+    /// times out.
     pub runs_alone: bool,
     /// Timeout for the whole test; `None` means [`super::TEST_TIMEOUT`].
     pub timeout: Option<Duration>,

@@ -17,8 +17,9 @@ impl Cluster {
         ids.iter().map(|&id| self.disk(id)).collect()
     }
 
-    /// Kills running nodes simultaneously: all are paused before any gets SIGKILL. With `power`, their disks
-    /// lose power at the same moment and have it back on return. Fails if a node had already exited.
+    /// Kills running nodes simultaneously: all are paused before any gets SIGKILL. With `power`, their
+    /// disks lose power at the same moment, and the power is restored before this function returns. Fails
+    /// if a node had already exited.
     pub(crate) fn crash(&mut self, ids: &[u64], power: Option<PowerLoss>) -> anyhow::Result<()> {
         for &id in ids {
             let ended = self.process(id)?.try_exited()?;

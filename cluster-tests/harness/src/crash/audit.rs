@@ -1,4 +1,5 @@
-//! The final audit: keys that are no longer written must keep their values through all later faults.
+//! The last check of the crash test. Each batch of rounds writes its own keys, and the audit verifies at
+//! the end that those keys have kept their values through all later crashes.
 
 use std::collections::{BTreeMap, HashSet};
 

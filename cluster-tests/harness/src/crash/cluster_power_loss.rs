@@ -1,5 +1,8 @@
-//! Power loss on all nodes under `semi-sync` writes: the loss must stay within its window, and the cluster
-//! must report it.
+//! The last phase of a crash test with `semi-sync` replication: all nodes lose power at once.
+//!
+//! In that mode, replicas sync a write to disk only after it has been acknowledged, so this fault may lose
+//! acknowledged writes. Only the writes of the last sync interval (`sync_within`) may be lost, and the
+//! cluster must report the loss in a metric.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +30,8 @@ pub(super) async fn choose_semi_sync(cluster: &Cluster) -> anyhow::Result<()> {
     admin::call(node, Method::PUT, "/v1/namespaces/default", settings).await?.parse::<Value>().map(drop)
 }
 
-/// Waits until no replica is recovering, so that the next one to lose power is in a minority again.
+/// Waits until no replica is still recovering from a power loss. Otherwise that replica and the next ones
+/// to lose power could form a majority.
 pub(super) async fn await_recovery(cluster: &Cluster) -> anyhow::Result<()> {
     wait::until("all replicas have recovered", RECOVERY_TIMEOUT, async || {
         (sum_of(cluster, "quorate_replicas_recovering").await.ok()? == 0).then_some(())

@@ -1,7 +1,8 @@
-//! Crash testing: real nodes are killed repeatedly, with or without power loss, while clients write.
+//! The crash test: real nodes are killed repeatedly, with or without power loss, while clients write.
 //!
-//! One cluster runs through all rounds. Several rounds share one history, which must be linearizable, with no
-//! lost acknowledged writes and with increasing versions. A monitor checks that no node's vote goes backwards
+//! A *round* is one crash of some nodes and their restart, and one cluster runs through all rounds. The
+//! client operations of several rounds form one history, which must be linearizable, with no lost
+//! acknowledged writes and with increasing versions. A monitor checks that no node's vote goes backwards
 //! ([`vote_monitor`]). After each history the replicas must converge, and at the end every key must still
 //! have the value last read.
 
@@ -130,8 +131,8 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
     Ok(())
 }
 
-/// All workloads except bursts, whose huge values would trigger constant snapshots, and set, whose many keys
-/// would all have to be reread at the end.
+/// The workload mix. It omits the burst workload, whose huge values would trigger constant snapshots, and
+/// the set workload, whose many keys would all have to be reread at the end.
 fn mix() -> anyhow::Result<Mix> {
     Ok("register=3,cas,counter,append,ttl,lease,batch".parse()?)
 }

@@ -1,4 +1,5 @@
-//! The crash test's plan. Each round is derived from the seed, so a run can be reproduced.
+//! The crash test's plan. The test consists of rounds, each of which crashes some nodes (the victims) and
+//! restarts them. Each round is derived from the seed, so a test can be reproduced.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -56,7 +57,8 @@ pub struct Plan {
     pub nodes: u64,
     /// The faults to choose from.
     pub faults: Vec<FaultKind>,
-    /// Whether writes are `semi-sync`. Then only minorities lose power, until all do in the end.
+    /// Whether the namespace uses `semi-sync` replication, which may lose writes if a majority loses power.
+    /// The rounds then cut the power only to a minority, and a final phase cuts it to all nodes.
     pub semi_sync: bool,
     /// The storage that nodes use.
     pub storage: Storage,
@@ -135,8 +137,8 @@ impl Plan {
 
         let majority = ids.len() / 2 + 1;
         let count = match (kind, random.random_range(0..3)) {
-            // Only one disk may fail: without a majority nothing is written, so a second one might never hit
-            // its error.
+            // Only one disk may fail. Without a majority nothing is written, so a second disk might never
+            // receive the call that should fail.
             (FaultKind::Eio, _) | (_, 0) => 1,
             (FaultKind::Power | FaultKind::Torn, _) if self.semi_sync => ids.len() - majority,
             (_, 1) => majority,

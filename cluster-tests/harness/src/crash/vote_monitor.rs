@@ -1,4 +1,4 @@
-//! Monitors from outside that no node forgets a vote.
+//! Checks through the HTTP API that no node forgets a Raft vote when it crashes.
 //!
 //! The visible part of a vote is a replica's term and the leader it follows. openraft orders votes by term
 //! and then by node, and a replica persists a vote before reporting it. A replica's reported vote must

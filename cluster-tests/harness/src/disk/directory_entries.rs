@@ -1,8 +1,9 @@
-//! The entries of one directory: as processes see them, and as they survive a power loss. Performs no I/O.
+//! The entries of one directory of the fault-injecting disk: as processes see them, and as they survive a
+//! power loss. This is an in-memory model that performs no I/O.
 //!
 //! Creating, removing and renaming are durable only once the directory has been synced. Syncing the file
-//! alone is not enough, since POSIX promises no more. Changes reach the disk in order, as through the journal
-//! of ext4 or XFS, and a rename is atomic.
+//! alone is not enough, since POSIX promises no more. Changes reach the disk in order, as through the
+//! journal of ext4 or XFS, and a rename is atomic.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -57,12 +58,13 @@ impl Names {
         self.change(Change::Rename(from.to_owned(), to.to_owned()));
     }
 
-    /// Begins a sync of all changes so far, and returns its ticket.
+    /// Begins a sync of all changes so far. Returns its ticket, the number of the first change that it does
+    /// not cover, which the caller passes to `end_sync`.
     pub(super) fn begin_sync(&self) -> u64 {
         self.next
     }
 
-    /// Changes made before this ticket are on disk now.
+    /// Completes a sync: the changes made before its ticket are now durable.
     pub(super) fn end_sync(&mut self, ticket: u64) {
         let synced = self.pending.partition_point(|(number, _)| *number < ticket);
         self.persist(synced);

@@ -1,4 +1,4 @@
-//! The active faults of a disk. Tests switch them while the disk is in use.
+//! The active faults of a fault-injecting disk. Tests enable and disable them while the disk is in use.
 
 use std::path::Path;
 use std::time::Duration;

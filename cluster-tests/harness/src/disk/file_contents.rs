@@ -1,9 +1,10 @@
-//! The contents of one file, and what survives a power loss. Performs no I/O.
+//! The contents of one file of the fault-injecting disk, and what survives a power loss. This is an
+//! in-memory model that performs no I/O.
 //!
-//! Writes are collected in layers, each an undo log of the sectors that it overwrote. A successful sync
-//! discards the layers that began before it, which makes them durable. A failed sync marks them as lost, as
-//! Linux does: the pages count as clean and are still readable, but no later sync writes them unless they are
-//! written again.
+//! Writes are collected in layers, each an undo log of the sectors that it overwrote. A power loss rolls
+//! the layers back. A successful sync discards the layers that began before it, which makes their writes
+//! durable. A failed sync marks them as lost, as Linux does: the pages count as clean and are still
+//! readable, but no later sync writes them unless they are written again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +66,8 @@ impl Content {
         self.bytes.resize(length, 0);
     }
 
-    /// Begins a sync of everything written so far, and returns its ticket.
+    /// Begins a sync of everything written so far. Returns its ticket, the number of the first layer that
+    /// it does not cover, which the caller passes to `end_sync` or `fail_sync`.
     pub(super) fn begin_sync(&mut self) -> u64 {
         if let Some(layer) = self.layers.last_mut() {
             layer.sealed = true;

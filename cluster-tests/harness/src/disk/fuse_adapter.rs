@@ -1,5 +1,5 @@
-//! The FUSE adapter: translates each kernel request to one call of [`super::state`], and contains no logic of
-//! its own.
+//! Connects the fault-injecting disk to the kernel through FUSE. It translates each kernel request to a
+//! call of [`super::state`], which contains the disk's behaviour.
 
 use std::ffi::OsStr;
 use std::sync::{Arc, PoisonError};

@@ -1,5 +1,5 @@
-//! The inode table of a fault disk, and the effect of a power loss on all its files and directories. Performs
-//! no I/O.
+//! The inode table of the fault-injecting disk, and the effect of a power loss on all its files and
+//! directories. This is an in-memory model that performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;

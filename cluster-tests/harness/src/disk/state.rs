@@ -1,5 +1,5 @@
-//! The state machine of a fault disk: its files, its faults, and each system call as one atomic step.
-//! Independent of FUSE and threads.
+//! The state machine of the fault-injecting disk: its files, its faults, and each system call as one atomic
+//! state change. It does not depend on FUSE or threads; `fuse_adapter.rs` calls it under a lock.
 
 use std::ffi::OsStr;
 use std::time::{Duration, SystemTime};
@@ -31,7 +31,7 @@ pub(super) struct State {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sync {
     inode: Inode,
-    /// The sync covers the writes before this ticket.
+    /// Marks the point at which the sync began. The sync covers only the writes before it.
     ticket: u64,
     outcome: Result<(), Errno>,
     /// The duration of the sync.

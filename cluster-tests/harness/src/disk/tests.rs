@@ -10,7 +10,8 @@ use super::directory_entries::Names;
 use super::file_contents::{Content, SurvivalPolicy};
 use super::*;
 
-/// Keeps everything, nothing, or some sectors.
+/// A policy for a power loss: the function says which sectors survive, and the flag whether the file's new
+/// length does.
 struct Keep(fn(usize) -> bool, bool);
 
 impl SurvivalPolicy for Keep {
@@ -103,7 +104,7 @@ fn later_sync_does_not_recover_failed_sync() {
     content.fail_sync(ticket);
     let ticket = content.begin_sync();
     content.end_sync(ticket);
-    // Written again and synced: this sector is on disk, the other one never will be.
+    // The second sector is written again and synced, so it is durable. The first sector never will be.
     content.write(SECTOR_BYTES, &[3; SECTOR_BYTES]);
     let ticket = content.begin_sync();
     content.end_sync(ticket);

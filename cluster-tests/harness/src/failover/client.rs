@@ -1,5 +1,6 @@
-//! The clients of a failover run. Each repeats one kind of operation, in one group after another, and knows
-//! the reply that it must get.
+//! The clients of the failover test, which kills and pauses leaders and allows no client to see an error.
+//! Each client repeats one kind of operation, in one group after another, and knows the reply that it must
+//! get.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -27,7 +28,8 @@ use crate::workload::Protocol;
 const PAUSE_MS_MAX: u64 = 60;
 /// How long a client waits for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout of `BLPOP`, in seconds. It limits how long a fault waits for the victim's consumer.
+/// The timeout of `BLPOP`, in seconds. A fault begins only when no operation is in flight at its node, so
+/// this also limits how long a blocked consumer delays the fault.
 const POP_TIMEOUT: &str = "0.2";
 /// Increments the client's own counter, and one that all script clients compete for.
 const SCRIPT: &str = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
@@ -66,8 +68,8 @@ pub(super) struct Node {
     pub(super) id: u64,
     resp: SocketAddr,
     http: SocketAddr,
-    /// Each operation holds a read lock, and a fault holds the write lock. The value counts the node's
-    /// faults, so that clients know when to reconnect.
+    /// Keeps clients away from the node during a fault: each operation holds a read lock, and a fault holds
+    /// the write lock. The value counts the node's faults, so that clients know when to reconnect.
     pub(super) gate: RwLock<u64>,
 }
 
@@ -145,7 +147,8 @@ impl Client {
         }
     }
 
-    /// Runs until the run stops. An error stops the run, because the expected replies are unknown after it.
+    /// Repeats the operation until the test stops. An error stops the whole test, because the expected
+    /// replies are unknown after it.
     pub(super) async fn run(mut self) -> Ledger {
         let shared = self.shared.clone();
         let own = keys(&format!("counter-{}", self.id), &shared.ranges);
@@ -166,8 +169,8 @@ impl Client {
                 (0..shared.nodes.len()).map(|offset| (self.home + offset) % shared.nodes.len());
             let open = candidates.find_map(|index| Some((index, shared.nodes[index].gate.try_read().ok()?)));
             let Some((index, gate)) = open else { continue };
-            // Check this after the pause: a run that stops during a fault opens the gate of a node that is
-            // down.
+            // Check for the stop only now. If the test stops during a fault, it releases the gate of a node
+            // that is still down, and the client must not use that node.
             if shared.stop.load(Ordering::Relaxed) {
                 break;
             }
@@ -189,8 +192,8 @@ impl Client {
                 break;
             }
 
-            // Two kinds of latency are not recorded. That of a consumer includes its wait for a job. A client
-            // that has moved to another node may wait for the locks of its last transaction, whose
+            // Two kinds of latency are not recorded. A consumer's latency includes its wait for a job. A
+            // client that has moved to another node may wait for the locks of its last transaction, whose
             // coordinator has failed.
             if self.kind != Kind::Pop && index == self.home {
                 shared.longest_us.fetch_max(started.elapsed().as_micros() as u64, Ordering::Relaxed);

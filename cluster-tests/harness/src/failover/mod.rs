@@ -1,8 +1,9 @@
-//! The failover run: kills and pauses leaders under a mixed load, and requires that clients see no error and
-//! that every command executes exactly once.
+//! The failover test: kills and pauses leaders under a mixed load, and requires that clients see no error
+//! and that every command executes exactly once.
 //!
-//! Before each fault, the victim's clients finish their commands and move to another node. No command may
-//! therefore have an unknown outcome, so every reply and the final state can be checked for equality.
+//! Before each fault, the clients of the node that will fail finish their commands and move to another
+//! node. No command may therefore have an unknown outcome, so every reply and the final state can be
+//! compared with exact expected values.
 
 mod client;
 mod report;

@@ -1,4 +1,5 @@
-//! What the clients of a failover run have done and seen.
+//! The results of the failover test: the operations and errors of its clients, and how long each fault made
+//! them wait.
 
 use std::collections::BTreeMap;
 use std::fmt;

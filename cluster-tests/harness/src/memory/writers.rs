@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 const CLIENTS: u64 = 6;
 /// The range of value sizes, in bytes. Sizes are log-uniformly distributed.
 const VALUE_BYTES: (f64, f64) = (10.0, 1_048_576.0);
-/// Maximum number of commands per pipeline. The next constant is its approximate size limit.
+/// Maximum number of commands per pipeline. `PIPELINE_BYTES` is the approximate limit on a pipeline's size.
 const PIPELINE_COMMANDS_MAX: usize = 50;
 const PIPELINE_BYTES: usize = 1 << 20;
 /// How long a client waits for replies.
@@ -123,7 +123,7 @@ async fn write_pipeline(
         let key = format!("{:016x}", random.next_u64());
         commands.extend(format!("*5\r\n$3\r\nSET\r\n$16\r\n{key}\r\n${size}\r\n").bytes());
         commands.extend_from_slice(&text[..size]);
-        // The default policy evicts only keys with a TTL.
+        // Set a TTL, because the default eviction policy evicts only keys that have one.
         commands.extend_from_slice(b"\r\n$2\r\nEX\r\n$5\r\n86400\r\n");
         sizes.push(size as u64);
     }

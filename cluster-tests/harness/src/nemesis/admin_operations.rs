@@ -1,5 +1,6 @@
-//! Requests membership changes, leadership transfers, slot migrations, snapshots and backups while other
-//! faults are active. They may fail; only the history has to stay valid.
+//! The administrative operations of the nemesis (the random fault test): membership changes, leadership
+//! transfers, slot migrations, snapshots and backups, requested while other faults are active. The
+//! operations may fail; only the clients' history has to stay valid.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::{admin, wait};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The server-side wait for a change.
 const CHANGE_WAIT: &str = "7s";
-/// The server-side wait for a change of `verify`, which counts only if it completes, even on a slow machine.
+/// The server-side wait for a change in the `verify` command. It is long enough for a slow machine, because
+/// `verify` counts a change only if it completes.
 const VERIFY_CHANGE_WAIT: &str = "30s";
 /// The client-side timeout for such a change.
 const VERIFY_CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -167,8 +169,8 @@ async fn joined(new: SocketAddr, id: u64) {
     }
 }
 
-/// Requests a change. If it is refused because the rebalancer would undo it, repeats it while rebalancing is
-/// paused, so that rounds with rebalancing exercise both the change and its reversal.
+/// Requests a change. If it is refused because the rebalancer would undo it, repeats it while rebalancing
+/// is paused. A test with rebalancing thus exercises both the change and its reversal.
 async fn force(
     node: SocketAddr,
     method: Method,
@@ -183,8 +185,8 @@ async fn force(
     if !is_refused {
         return Ok(response);
     }
-    // Faults may fail either request. The change is then refused again, or rebalancing stays paused, as it
-    // is in the other rounds.
+    // Faults may make the request to pause or the request to resume fail. The change is then refused again,
+    // or rebalancing stays paused, as in the tests that run without it.
     let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": true }), limit).await;
     let response = call(node, method, path, body, limit).await;
     let _ = call(node, Method::PUT, REBALANCE, &json!({ "paused": false }), limit).await;

@@ -1,5 +1,8 @@
-//! Describes the faults and the history of a round for the check of the failover promise
-//! ([`quorate_checker::failover`]).
+//! Adapts a nemesis round (one cluster under random faults) to the check of the failover promise
+//! ([`quorate_checker::failover`]), by which a leader change must not cause errors while a majority works.
+//!
+//! `FailoverLog` records how and when each injected fault limits that promise. After the round, it converts
+//! the clients' history to requests, and checks their errors against those periods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,7 +21,8 @@ use crate::netns::link::{Conditions, Cut};
 const FAILOVER: Duration = Duration::from_millis(2500);
 /// How long a node may take to start, reconnect and catch up after a fault.
 const RECOVERY: Duration = Duration::from_secs(5);
-/// The highest bandwidth of a link that the cluster must route around, in bytes per second.
+/// A link with at most this bandwidth, in bytes per second, counts as narrow: the cluster must route around
+/// it.
 const NARROW_BYTES_PER_S: u64 = 50_000;
 
 /// The effects of a round's faults.
@@ -61,7 +65,9 @@ impl FailoverLog {
             // These nodes fail repeatedly, or at an unknown time.
             Kind::Starve | Kind::FailingDisk => (Some(fault), failures.chain([Effect::Delay]).collect()),
             Kind::SlowDisk => (Some(fault), vec![Effect::Delay]),
-            // A restarted group advances its time by the wall clock, which can expire the stored results.
+            // A full disk may reject the retry of a write. A wall clock jump matters because a restarted
+            // group advances its time by the wall clock, which can expire the results that are stored for
+            // retried writes.
             Kind::FullDisk | Kind::Wall => (Some(fault), vec![Effect::Exemption]),
             // A group may be left with fewer than three voters, and an interrupted migration blocks its
             // slots.
@@ -127,8 +133,8 @@ fn network_effects(conditions: Conditions, links: &Links) -> Vec<Effect> {
         || conditions.packet_bytes_max.is_some()
         || conditions.bytes_per_s.is_some_and(|rate| rate <= NARROW_BYTES_PER_S);
 
-    // `docs/reference/limitations.md` lists links that lose or reorder packets, and those that are not narrow
-    // but have too little bandwidth for the load.
+    // Any request may time out on a link that loses or reorders packets, or that is not narrow but has too
+    // little bandwidth for the load. `docs/reference/limitations.md` lists these cases.
     let is_lossy = conditions.loss + conditions.reorder > 0.0
         || conditions.bytes_per_s.is_some_and(|rate| rate > NARROW_BYTES_PER_S);
 

@@ -1,4 +1,5 @@
-//! The fault log of a round: JSON lines on the history's clock, for reports and debugging.
+//! The log of the faults that the nemesis injects into one cluster (one round). It consists of JSON lines
+//! whose times use the same clock as the clients' history, for reports and debugging.
 
 use std::fs::File;
 use std::io::Write;
@@ -60,7 +61,7 @@ impl Events {
         let t_ns = self.epoch.elapsed().as_nanos() as u64;
         let event = Event { t_ns, edge, fault, kind: kind.to_owned(), nodes: nodes.to_vec(), detail };
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        // A failure to write the log does not affect the verdict.
+        // A failure to write the log is ignored, because it does not affect whether the round passes.
         let _ = writeln!(file, "{}", serde_json::to_string(&event).unwrap_or_default());
     }
 }

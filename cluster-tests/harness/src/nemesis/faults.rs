@@ -1,4 +1,5 @@
-//! Injects each kind of nemesis fault: picks the victims, applies the fault, and returns how to undo it.
+//! Injects each kind of fault of the nemesis (the random fault test): picks the affected nodes (the
+//! victims), applies the fault, and returns how to undo it.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const SLOW_SYNC_MS_MAX: u64 = 1500;
 const STEPS_S: [i64; 6] = [1, 30, 600, 86_400, 30 * 86_400, 3 * 365 * 86_400];
 /// The group that stores the cluster metadata.
 const META_GROUP: u64 = 0;
-/// How far boot clocks are ahead of the machine's at most, s.
+/// How far a node's boot clock may be ahead of the machine's, in seconds.
 const BOOT_AHEAD_S_MAX: u32 = 10_000_000;
 
 impl Injector<'_> {
@@ -161,7 +162,8 @@ impl Injector<'_> {
     async fn disk(&mut self, kind: Kind, random: &mut StdRng) -> anyhow::Result<Option<Injected>> {
         let mut victims = self.all_nodes(random).await;
         victims.truncate(if random.random_ratio(1, 3) { victims.len() } else { 1 });
-        // A new node without space for its first segment would exit, as it should.
+        // Do not fill the disk of a new node that has no log segment yet. Without space for its first
+        // segment it would exit, which is correct but would count as an unexpected exit.
         let has_log = |id: &u64| self.cluster.disk(*id).is_ok_and(|disk| disk.used_bytes() >= LOG_SEGMENT);
         victims.retain(|id| kind == Kind::SlowDisk || has_log(id));
         let sync = Duration::from_millis(random.random_range(5..SLOW_SYNC_MS_MAX));
@@ -214,7 +216,8 @@ impl Injector<'_> {
     }
 
     async fn change(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> Option<Injected> {
-        // The cluster manages the meta group's membership automatically.
+        // Only leadership transfers and snapshots may target the meta group, because the cluster manages
+        // its membership automatically.
         let meta = matches!(kind, Kind::Leader | Kind::Snapshot) && random.random_ratio(1, 4);
         let group = if meta { META_GROUP } else { *self.groups.choose(random)? };
         let nodes = self.all_nodes(random).await;
@@ -233,7 +236,8 @@ impl Injector<'_> {
     }
 }
 
-/// All links, all of one node, or one in one direction.
+/// Picks the links that a fault affects: all links with or without those of the clients, all links of one
+/// node, or one link in one direction.
 fn some_links(nodes: &[u64], random: &mut StdRng) -> Links {
     let mut ends = nodes.to_vec();
     ends.push(CLIENTS);

@@ -1,4 +1,5 @@
-//! Heals all faults at the end of a round, and checks that the cluster recovers within a time limit.
+//! The end of a nemesis round (one cluster under random faults): heals all faults, and checks that the
+//! cluster recovers within a time limit and that its replicas agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,7 +91,8 @@ pub(super) async fn replicas_agree(cluster: &Cluster) -> Result<(), Disagreement
     while let Some((group, members)) = unchecked.pop() {
         let Err(error) = admin::converged(cluster, group, &members).await else { continue };
         let at_same_index = differ_at_same_index(cluster, group, &members).await;
-        // The rebalancer may have moved a replica meanwhile, and a former member has none.
+        // The rebalancer may have moved a replica meanwhile, and a former member has no replica to compare.
+        // In that case, check the group again with its current members.
         let current = groups(cluster).await?.into_iter().find(|(id, now)| *id == group && *now != members);
         match current {
             Some(current) if !at_same_index => unchecked.push(current),

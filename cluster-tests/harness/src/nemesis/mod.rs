@@ -1,11 +1,12 @@
-//! The nemesis: seeded rounds of overlapping process, network, disk, clock and membership faults, while
-//! clients record a history.
+//! The nemesis: a test that injects overlapping process, network, disk, clock and membership faults at
+//! random, while clients record a history of their operations.
 //!
-//! Each round has its own cluster, in a [`crate::netns::Network`] and on fault-injecting disks. Faults are
-//! injected for the round's duration ([`plan`]) and then healed. The cluster must then recover within a time
-//! limit, the history must pass the checker, the replicas must be identical, watchers must know every key,
-//! and no vote may have gone backwards. A seed always gives the same plan, whatever its faults did; only the
-//! victims depend on the current leaders.
+//! The test consists of rounds. Each round has its own seed and its own cluster, in a
+//! [`crate::netns::Network`] and on fault-injecting disks. Faults are injected for the round's duration
+//! ([`plan`]) and then healed. The cluster must then recover within a time limit, the history must pass the
+//! checker, the replicas must be identical, clients that watch all keys must have a correct copy of them,
+//! and no Raft vote may have gone backwards. A seed always gives the same plan, whatever its faults did;
+//! only the choice of the affected nodes depends on the current leaders.
 
 mod admin_operations;
 mod cpu_starvation;
@@ -38,7 +39,8 @@ use self::results::{ResultLog, RoundRecord, Totals};
 use crate::cluster::clocks;
 use crate::{disk, netns};
 
-/// Stop after this many failed rounds: something is broken, and their directories are large.
+/// Stop after this many failed rounds: something is broken, and the directory that is kept for each is
+/// large.
 const FAILED_MAX: u64 = 5;
 
 /// When to stop.

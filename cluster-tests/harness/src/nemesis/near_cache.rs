@@ -1,4 +1,6 @@
-//! Readers that use a near cache. A result must never be older than its reported age.
+//! Nemesis clients that read through a near cache, a cache inside the application's process. Their reads
+//! are recorded as local reads, so the checker verifies that no result is older than the age that the cache
+//! reports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -71,8 +73,8 @@ impl NearReader {
             value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
             version: Some(entry.version),
         });
-        // The cache measures an entry's age at the time of the response, and a history at the time of the
-        // call.
+        // The cache measures an entry's age at the time of the response, whereas a history measures it at
+        // the time of the call. The cache's value is therefore an upper bound, once it is rounded up.
         let age_ms = age.as_millis() as u64 + 1;
         Some(Operation {
             client: self.client,

@@ -1,6 +1,7 @@
-//! Node replacement: a node is removed permanently and a new one joins. Some removed nodes restart as zombies
-//! under their old id, with their old disk or an empty one. Clients keep sending them requests; the cluster
-//! must reject them, and they must exit.
+//! The nemesis fault that replaces a node: a node is removed permanently and a new one joins.
+//!
+//! Some removed nodes are started again under their old id, with their old disk or an empty one. Clients
+//! keep sending requests to these *zombies*; the cluster must reject them, and they must exit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

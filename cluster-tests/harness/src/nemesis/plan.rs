@@ -1,8 +1,10 @@
-//! The plan of a nemesis round: which faults happen and when. It is derived from the seed, so a round can be
-//! reproduced. Victims are chosen when a fault starts, because the leader is not known in advance.
+//! The plan of a nemesis round (one cluster under random faults): which faults happen and when. It is
+//! derived from the seed, so a round can be reproduced. The affected nodes are chosen only when a fault
+//! starts, because the leader is not known in advance.
 //!
-//! Uses swarm testing (Groce et al., 2012): each round enables only some fault kinds and picks its own fault
-//! rate, which makes rounds more diverse than a little of everything would.
+//! The plan uses swarm testing (Groce et al., 2012): each round enables only some fault kinds and picks its
+//! own fault rate, which makes rounds more diverse than a little of everything would. The `verify` command
+//! has a fixed schedule instead.
 
 use std::time::Duration;
 
@@ -171,7 +173,8 @@ impl Plan {
         kinds.sort_unstable();
 
         let pick = |from: &[u64], random: &mut StdRng| *from.choose(random).unwrap_or(&3);
-        // The node count is sampled even if it is given, so that the rest of the plan stays the same.
+        // The node count is sampled even if the caller gives one, so that the later random choices stay the
+        // same.
         let nodes = nodes.unwrap_or(pick(&NODES, &mut random));
         let groups = *GROUPS.choose(&mut random).unwrap_or(&1);
         let mean_interval = *MEAN_INTERVALS_MS.choose(&mut random).unwrap_or(&1000.0);

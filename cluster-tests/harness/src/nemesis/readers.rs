@@ -1,5 +1,5 @@
-//! Read-only clients, each pinned to one node, with short timeouts. Without them, stale reads from a
-//! partitioned node could go unnoticed while all other clients are stuck on writes to it.
+//! The read-only clients of the nemesis, each pinned to one node, with short timeouts. Without them, stale
+//! reads from a partitioned node could go unnoticed while all other clients are stuck on writes to it.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,8 +21,8 @@ const READERS: u64 = 2;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// The pause between two reads of one reader.
 const PAUSE: Duration = Duration::from_millis(8);
-/// How long to wait for the response to a batch. It is shorter than a fault, so a paused node resumes with a
-/// recent request.
+/// How long to wait for the response to a batch. It is shorter than a fault, so that a paused node finds a
+/// recent request waiting when it resumes.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least time between the starts of two batches, which limits the size of the history.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -129,7 +129,7 @@ impl ReadingClient {
         let mut history = Vec::new();
         for ((key, _), mut result) in reads.into_iter().zip(results) {
             if local_reads {
-                // A replica's group time lags too. Without it, only stale values count as violations.
+                // A replica's group time lags too. Omit it, so that only stale values count as violations.
                 result.time_ms = None;
             }
             history.extend(self.record(key, Input::Get(Consistency::Linearizable), call_ns, result));

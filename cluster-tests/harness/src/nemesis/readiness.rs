@@ -1,8 +1,9 @@
-//! Checks the readiness rule in both directions (`docs/design/recovery.md`): a node that serves less than a
-//! neighbour is unready, and a node that serves everything stays in service.
+//! Checks that `/readyz` is right during a partial partition. The readiness rule
+//! (`docs/design/recovery.md`) has two directions: a node that serves fewer groups than a neighbour (a node
+//! that it can reach directly) must be unready, and a node that serves all groups must stay ready.
 //!
-//! The random faults of a round overlap, and few of them outlast a request timeout. This check therefore
-//! injects its own fault after the round.
+//! The random faults of a nemesis round overlap, and few of them outlast a request timeout. This check
+//! therefore injects its own fault after the round.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -37,9 +38,9 @@ struct Observation {
     checks: String,
 }
 
-/// Cuts links of a healthy cluster so that one node has a single neighbour, which itself needs a relay to
-/// reach a leader. No route has two relays, so that node cannot serve the leader's group. Heals the links
-/// afterwards.
+/// Cuts links of a healthy cluster so that one node has a single neighbour, which itself reaches a leader
+/// only through a third node (a relay). No route has two relays, so the first node cannot serve that
+/// leader's group. Heals the links afterwards.
 ///
 /// Returns the nodes that have rightly become unready. It does nothing with fewer than four nodes.
 ///
@@ -51,7 +52,8 @@ pub async fn check_partial_partition(cluster: &Cluster) -> anyhow::Result<Vec<u6
         return Ok(Vec::new());
     }
 
-    // If the neighbour leads another group, the node still serves that one.
+    // Sort the leaders first, so that the neighbour leads another group if possible. The remote node then
+    // still serves that group.
     let mut leaders = BTreeSet::new();
     for group in admin::data_groups(cluster).await? {
         leaders.insert(admin::leader(cluster, group).await?);

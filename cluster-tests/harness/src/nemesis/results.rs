@@ -1,4 +1,6 @@
-//! Nemesis round results: one JSON line per round, so that a run can be resumed, and human-readable totals.
+//! The results of the nemesis. A run consists of rounds, each of which tests one cluster under random
+//! faults. Each round is stored as one JSON line, so that a run can be resumed, and is added to
+//! human-readable totals.
 
 use std::collections::BTreeMap;
 use std::fmt;

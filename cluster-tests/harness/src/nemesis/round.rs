@@ -1,4 +1,8 @@
-//! Runs one nemesis round, from bootstrap to verdict.
+//! Runs one round of the nemesis: starts a cluster and its clients, injects and heals the planned faults,
+//! and then checks the histories, the replicas and the votes.
+//!
+//! The `nemesis` command uses the profile `Stress`. The `verify` command runs one round with the profile
+//! `Verify`, which needs no privileges and keeps the server's default settings.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,7 +26,8 @@ use crate::list_txn_workload::{self, ListClients};
 use crate::report::{self, HISTORY, Report, Run};
 use crate::workload::{Mix, Protocol, RunningWorkload, Workload};
 
-/// Shorter than many faults, so that nodes return after they were replaced.
+/// How long a node may be down before its replicas are replaced. This is shorter than many faults, so that
+/// nodes return after they were replaced.
 const REPLACE_AFTER_MS: u64 = 3000;
 /// Keys of a round.
 const KEYS: u64 = 32;
@@ -32,13 +37,15 @@ const CLIENTS: u64 = 12;
 const LIST_CLIENTS: u64 = 4;
 /// How many clients are pinned to a single node.
 const PINNED: u64 = 8;
-/// Bytes of each value: snapshots are taken every few seconds, batches span sectors.
+/// The size of each value. It is large enough that snapshots are taken every few seconds, and that batches
+/// in the log span disk sectors.
 const VALUE_BYTES: usize = 200;
 /// Bytes of log after which a group takes a snapshot.
 const SNAPSHOT_LOG: u64 = 512 << 10;
 /// Bytes of a log segment.
 pub(super) const LOG_SEGMENT: u64 = 1 << 20;
-/// The consistency check runs all the time, so that any false alarm shows.
+/// The interval of the server's own check that its replicas are identical. It is so short that the check
+/// runs all the time, and any false alarm shows.
 const VERIFY_INTERVAL_MS: u64 = 1000;
 /// Extra time allowed per round for bootstrap, healing and checking.
 const OVERHEAD_TIMEOUT: Duration = Duration::from_secs(400);
@@ -185,8 +192,8 @@ pub(super) async fn run_and_check(
 
     // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
-    // The history does not show to which node a cluster client was redirected. After an error, the log of
-    // faults may be incomplete.
+    // Skip the check of the failover promise in two cases. With the cluster protocol, the history does not
+    // show to which node a client was redirected. After an error, the log of faults may be incomplete.
     let failover = (plan.protocol != Protocol::RespCluster && injected.is_ok()).then_some(&failover);
     let has_clock_jumps = plan.faults.iter().any(|fault| fault.kind == Kind::Wall);
     let tolerances = if has_clock_jumps { Tolerances::NONE } else { Tolerances::WITH_DELAYS };

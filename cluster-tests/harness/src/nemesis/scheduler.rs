@@ -1,4 +1,5 @@
-//! The fault injector: starts and ends the faults of a plan on schedule, and tracks how to undo each.
+//! The fault injector of the nemesis: starts and ends the faults of a plan on schedule, and tracks how to
+//! undo each. `faults.rs` applies the individual faults, and `undo.rs` ends them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(super) enum Undo {
     Restart(u64),
     /// Resume these paused nodes.
     Resume(Vec<u64>),
-    /// Remove the network fault layer with this id.
+    /// Remove the network fault with this id.
     HealNetwork(u64),
     /// Clear the faults of these disks.
     Disk(Vec<u64>),
@@ -129,8 +130,8 @@ impl<'a> Injector<'a> {
             let due = started + at.min(plan.duration);
             sleep_until(due).await;
             if plan.profile != Profile::Stress && edge == Edge::Begin {
-                // On a slow machine, the next fault would interrupt every voter change. Postpone the rest of
-                // the plan.
+                // On a slow machine, the next fault would interrupt every voter change. Wait for the
+                // changes in flight, and postpone the rest of the plan by that time.
                 while self.jobs.join_next().await.is_some() {}
                 started += due.elapsed();
             }

@@ -1,5 +1,6 @@
-//! The `verify` command: one nemesis round that needs no privileges, shows its progress and always keeps its
-//! report.
+//! The `verify` command, with which users check linearizability on their own machine. It runs one cluster
+//! under faults (a round of the nemesis) without needing privileges, shows its progress, and always keeps
+//! its report.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

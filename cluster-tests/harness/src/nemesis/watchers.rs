@@ -1,4 +1,5 @@
-//! Watch clients that follow all keys through varying nodes. At the end, their copies must match the store.
+//! Nemesis clients that test the watch API. Each follows the changes to all keys, through varying nodes,
+//! and maintains its own copy of the keys' versions. At the end, every copy must match the store.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

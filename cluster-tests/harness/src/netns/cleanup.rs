@@ -1,4 +1,5 @@
-//! Removes what test processes that were killed left behind: namespaces, and nodes that still run in them.
+//! Cleans up after test processes that were killed: removes their network namespaces, and the nodes that
+//! still run in them.
 
 use std::path::Path;
 

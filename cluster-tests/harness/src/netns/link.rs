@@ -72,7 +72,8 @@ impl Conditions {
             duplicate: self.duplicate.max(other.duplicate),
             reorder: self.reorder.max(other.reorder),
             bytes_per_s: self.bytes_per_s.into_iter().chain(other.bytes_per_s).min(),
-            // Probes then hide the lack of bandwidth, which is the harder case.
+            // If either link favours small packets, so does the result. The nodes' small probes then do not
+            // reveal the lack of bandwidth, which is the harder case.
             favours_small_packets: self.favours_small_packets || other.favours_small_packets,
         }
     }

@@ -1,4 +1,5 @@
-//! Networks for a user without privileges, who is root inside a user namespace.
+//! Lets a user without privileges create network namespaces, by restarting the process as root of a new
+//! user namespace.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Clients that write new keys with TTLs at a fixed rate, and read each one back.
+//! The load of the repair test: clients that write new keys with TTLs at a fixed rate, and read each one
+//! back. `Load::phase` measures their throughput and latency during one phase of the test.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -26,7 +27,8 @@ const SHORT_LIVED_EVERY: u32 = 16;
 #[derive(Default)]
 struct Writes {
     bytes: u64,
-    /// Each counts from when the write was due, so a pause delays all writes that it holds up.
+    /// The latency of each write, measured from when it was scheduled rather than sent. A pause of the
+    /// server thus counts for all the writes that it delays.
     latencies: Vec<Duration>,
 }
 
@@ -84,7 +86,8 @@ impl Load {
         Ok(load)
     }
 
-    /// Prints how long `work` takes, and the rate and latency of the writes meanwhile. Returns their bytes.
+    /// Prints how long `work` takes, and the rate and latency of the writes meanwhile. Returns the number
+    /// of bytes that were written.
     pub(super) async fn phase<T>(
         &self,
         name: &str,
@@ -139,8 +142,8 @@ impl Shared {
     }
 }
 
-/// Runs until the load is over. It continues after an error, because the phases need its writes, and returns
-/// the first.
+/// Runs one client until the load is stopped, and returns its first error. The client continues after an
+/// error, because the remaining phases need its writes.
 async fn client(number: u64, port: SocketAddr, shared: Arc<Shared>) -> anyhow::Result<()> {
     let mut connection = Connection::connect(port).await?;
     let mut random = StdRng::seed_from_u64(number);

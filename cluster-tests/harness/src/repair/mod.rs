@@ -1,7 +1,8 @@
-//! Replaces a node of a full cache under load, as the book describes, and measures what that costs.
+//! The repair test: replaces a node of a full cache under load, as the documentation describes, and
+//! measures what that costs.
 //!
-//! The run fails if a client sees an error, if the new node needs more than one transfer, or if memory or
-//! disk space exceed the limits of `docs/reference/limits.md`.
+//! The test fails if a client sees an error, if the new node needs more than one snapshot transfer, or if
+//! memory or disk space exceed the limits of `docs/reference/limits.md`.
 
 mod load;
 mod redis;
@@ -32,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 /// The server's defaults, which the harness otherwise replaces.
 const REPLACE_AFTER_MS: u64 = 300_000;
 const LOG_SEGMENT: u64 = 64 << 20;
-/// The disk space that a node needs is this multiple of `--memory-max`, and [`DISK_OVERHEAD_BYTES`].
+/// The disk space that a node needs is this multiple of `--memory-max`, plus [`DISK_OVERHEAD_BYTES`].
 const DISK_FACTOR: u64 = 4;
 const DISK_OVERHEAD_BYTES: u64 = 512 << 20;
 
@@ -158,7 +159,8 @@ async fn restart(cluster: &mut Cluster, id: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns once a snapshot has everything that is applied now. One that is running already must end first.
+/// Takes a snapshot, and returns once a snapshot includes every entry that is applied now. A snapshot that
+/// is already being written may be too old for that, and must finish first.
 async fn take_snapshot(node: SocketAddr) -> anyhow::Result<()> {
     let applied = admin::vote(node, GROUP).await?.applied;
     // The request may time out, while the snapshot continues.
@@ -181,7 +183,8 @@ fn is_transfer(log_line: &str) -> bool {
     log_line.contains("receiving a snapshot") && log_line.contains(&format!("group={GROUP} "))
 }
 
-/// Runs a command with its default timeout. Its output is the error if it fails.
+/// Runs a command of the `quorate` command line tool with its default timeout. If it fails, the error
+/// contains its output.
 async fn quorate(node: SocketAddr, arguments: &[&str]) -> anyhow::Result<()> {
     let endpoint = format!("--endpoint=http://{node}");
     let process::RunOutput { code, stdout: out, stderr: errors } =

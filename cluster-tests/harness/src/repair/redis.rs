@@ -1,5 +1,5 @@
-//! The phases of a repair with Redis, for comparison: a primary and one replica, which sync each write to an
-//! append-only file.
+//! Runs the phases of the repair test with Redis, for comparison with Quorate: a primary and one replica,
+//! which sync each write to an append-only file.
 //!
 //! Redis's clients do not survive the loss of the primary, so it is the replica that is replaced and
 //! restarted.

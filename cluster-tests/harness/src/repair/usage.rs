@@ -34,14 +34,14 @@ impl DiskMonitor {
     }
 }
 
-/// Files that disappear meanwhile count as empty.
+/// Returns the bytes that a directory tree occupies. Files that disappear meanwhile count as empty.
 fn disk_space(path: &Path) -> u64 {
     let own = path.metadata().map_or(0, |file| file.blocks() * BLOCK_BYTES);
     own + path.read_dir().into_iter().flatten().flatten().map(|entry| disk_space(&entry.path())).sum::<u64>()
 }
 
-/// Returns the bytes that this machine has sent to its disks. The figure of a process would be far too high:
-/// it counts a whole folio of the page cache for each small write into it.
+/// Returns the bytes that this machine has sent to its disks. The counter of a single process would be far
+/// too high: it counts a whole folio of the page cache for each small write into it.
 pub(super) fn disk_writes() -> anyhow::Result<u64> {
     let counters = std::fs::read_to_string("/proc/vmstat").context("read the machine's disk writes")?;
     let kib: u64 =

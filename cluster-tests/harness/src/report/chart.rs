@@ -1,4 +1,5 @@
-//! SVG charts of throughput, latency and faults on a shared time axis.
+//! The SVG charts of a test report: throughput, latency and faults on a shared time axis. A fault's time
+//! interval is drawn as a *band*, and bands that would overlap are placed in separate *lanes*.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,5 @@
-//! Pairs the begin and end events of faults into time intervals.
+//! Pairs the begin and end events of faults into time intervals, which the charts of a test report draw as
+//! bands.
 
 use std::ops::Range;
 

@@ -1,8 +1,9 @@
-//! Test run reports, as HTML and as JSON: the workload, the injected faults, and the verdict.
+//! Reports of test runs, as HTML and as JSON: the workload, the injected faults, and the verdict (whether
+//! the run passed its checks).
 //!
-//! A run's directory contains `history.jsonl` ([`quorate_checker::history`]) and, optionally, `faults.jsonl`
-//! ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). The only I/O is reading and writing
-//! that directory.
+//! A run's directory contains `history.jsonl` ([`quorate_checker::history`]) and, optionally,
+//! `faults.jsonl` ([`FaultEvent`]s on the history's clock) and `run.json` ([`Run`]). The only I/O is
+//! reading and writing that directory.
 
 pub mod chart;
 pub mod fault_intervals;
@@ -110,7 +111,8 @@ impl Report {
         }
     }
 
-    /// Sets the metadata of a run that continued after its history was checked.
+    /// Sets the run's metadata after the report was built. Other checks follow that of the history, so the
+    /// run may have failed since then.
     pub fn set_run(&mut self, run: Run) {
         self.valid &= run.failure.is_none();
         self.run = run;

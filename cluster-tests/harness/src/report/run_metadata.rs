@@ -35,7 +35,8 @@ pub struct Run {
 }
 
 impl Run {
-    /// Creates the metadata of a run on this machine. `facts` are added to the machine's own.
+    /// Creates the metadata of a run on this machine. Its environment consists of `facts`, the kernel
+    /// version, the number of CPUs and the version of the tests.
     pub fn here(name: &str, seed: u64, replay: String, facts: &[(&str, String)]) -> Self {
         let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let cpus = std::thread::available_parallelism().map_or(0, |count| count.get());

@@ -1,5 +1,6 @@
-//! Selects a stale read that a reader can confirm without trusting the checker: two writes and a read, each
-//! of which began after the previous one had returned.
+//! Selects a stale read for a test report, as evidence that a person can confirm without trusting the
+//! checker: two writes and a read, each of which began after the previous one had returned, where the read
+//! returned the value of the first write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -91,7 +91,7 @@ pub(super) async fn snapshot_flip(cluster: &mut Cluster, setup: &Setup) -> anyho
     admin::converged(cluster, setup.group, &cluster.ids()).await.context("the snapshot is repaired")
 }
 
-/// Flips bits in the files that hold the database's leaves.
+/// Flips bits in the slab files, in which sled stores the leaves of a snapshot's database.
 fn flip_slabs(cluster: &Cluster, node: u64) -> anyhow::Result<()> {
     let disk = cluster.disk(node)?;
     let mut flipped = 0;

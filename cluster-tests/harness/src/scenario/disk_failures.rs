@@ -19,8 +19,9 @@ pub(super) async fn sync(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result
     leader_stops(cluster, setup, |faults| faults.failing = Some(failing), "os error 5").await
 }
 
-/// One sync of the leader's log fails. The leader restarts while its disk still returns the data of that sync
-/// and reports later syncs as successful. Then power is lost, and with it that data unless it was rewritten.
+/// One sync of the leader's log fails. The leader restarts while its disk still returns the data of that
+/// sync and reports later syncs as successful. Then all nodes lose power, which loses that data unless the
+/// restarted leader has rewritten it.
 pub(super) async fn sync_once(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let failing = Failing { call: Call::Sync, path: LOG, after: 0, times: Some(1) };
     cluster.disk(setup.leader)?.fault(|faults| faults.failing = Some(failing));

@@ -1,4 +1,5 @@
-//! One workload client: picks an operation, executes it, and records it.
+//! One client of a workload. In a loop, it samples a kind of workload, lets that kind's script choose an
+//! operation, executes the operation, and records it in its history.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,8 @@ pub(super) struct Actor {
     scripts: Vec<Box<dyn Script>>,
     /// Whether it always uses the same node.
     pinned: bool,
-    /// Whether it runs open loop, acting only when work arrives.
+    /// Whether the client sends a request only when the workload's fixed rate has scheduled one (open
+    /// loop), rather than right after its previous response.
     on_arrival: bool,
     shared: Arc<Shared>,
     history: Vec<Operation>,

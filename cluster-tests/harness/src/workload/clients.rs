@@ -1,7 +1,9 @@
-//! Runs all clients of a workload, either closed loop or open loop at a fixed arrival rate.
+//! Runs all clients of a workload. In closed loop, each client sends its next request when it has the
+//! previous response. In open loop, requests become due at a fixed rate (*arrivals*), and any idle client
+//! executes them.
 //!
-//! In open loop, the load does not wait for responses. While the cluster is slow, more clients are started
-//! and then arrivals are queued, each up to a limit. A stalled cluster thus faces the load it would face in
+//! The open-loop load does not wait for responses. While the cluster is slow, more clients are started and
+//! then arrivals are queued, each up to a limit. A stalled cluster thus faces the load it would face in
 //! production.
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Compact names for huge values: a history stores `3-17~300000`, while the request carries the 300,000 bytes
-//! it stands for.
+//! Compact names for huge values, which keep histories small: a history stores `3-17~300000`, while the
+//! request carries the 300,000 bytes it stands for.
 //!
-//! A value read back maps to its name only if every byte is intact. Anything else gets a name that was never
-//! written, so the checker reports a phantom.
+//! A value read back maps to its name only if every byte is intact. Anything else gets a name that was
+//! never written, so the checker reports a violation.
 
 use std::borrow::Cow;
 

@@ -1,8 +1,9 @@
-//! Workloads: concurrent clients that record a history until they are stopped.
+//! Workloads: concurrent clients that send operations to a cluster and record them in a history for the
+//! checker, until they are stopped.
 //!
-//! A workload is a mix of kinds ([`Kind`]), each with its own script. All choices derive from one seed, which
-//! is printed on failure; the interleaving is not deterministic. Values are unique: the client id followed by
-//! a counter.
+//! A workload is a mix of kinds ([`Kind`]). Each kind has a *script*, which chooses a client's next
+//! operation. All choices derive from one seed, which is printed on failure; the interleaving is not
+//! deterministic. Values are unique: the client id followed by a counter.
 
 mod client_loop;
 mod clients;
@@ -99,8 +100,8 @@ impl Workload {
         self.spawn(shared)
     }
 
-    /// Starts clients whose history can be merged with that of `other`: they use its clock, and other ids and
-    /// values.
+    /// Starts clients whose history can be merged with that of `other`: they use the same clock, but
+    /// different ids and values.
     pub fn start_beside(self, other: &RunningWorkload, endpoints: Vec<(u64, SocketAddr)>) -> RunningWorkload {
         let first_client = other.shared.first_client + CLIENT_IDS;
         let shared = Shared::new(first_client + self.clients, self.protocol, endpoints);

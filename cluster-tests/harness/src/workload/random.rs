@@ -11,7 +11,8 @@ use super::{Workload, large_values};
 
 /// Multiplier that derives a seed for each client.
 const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-/// How long most kinds use the same keys. This keeps each key's history short enough to check.
+/// The period after which most kinds of workload switch to a new set of keys. This keeps each key's history
+/// short enough to check.
 const WINDOW: Duration = Duration::from_secs(20);
 
 /// One client's choices.

@@ -1,4 +1,7 @@
 //! The state shared by a workload's clients, and the execution and recording of operations.
+//!
+//! A history attributes each operation to a *logical process*, as Jepsen does. A process has only one
+//! request in flight, so after an operation with an unknown outcome its client continues as a new process.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

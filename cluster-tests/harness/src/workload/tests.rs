@@ -13,11 +13,11 @@ use super::*;
 const KEYS: u64 = 4;
 /// Writes to acknowledge before checking a history. The stub's faults trigger every few operations.
 const WRITES: u64 = 1000;
-/// The same for the TTL workload, whose keys are left alone until they expire. Early expiry is only detected
-/// by a read in the middle of a key's TTL. On a busy machine that happens about ten times in 200 writes, and
-/// not at all in one run of sixty.
+/// The number of writes for the TTL workload, whose keys are left alone until they expire. Early expiry is
+/// only detected by a read in the middle of a key's TTL. On a busy machine that happens about ten times in
+/// 200 writes, and not at all in one run of sixty.
 const TTL_WRITES: u64 = 600;
-/// How long that may take on a busy machine.
+/// How long those writes may take on a busy machine.
 const WRITES_WITHIN: Duration = Duration::from_secs(60);
 
 async fn run(fault: Fault, workload: Workload) -> Vec<Operation> {
@@ -179,7 +179,7 @@ async fn open_loop_load_does_not_exceed_its_rate() {
     let history = running.finish(&nodes, 0).await.unwrap();
     let took_s = history.last().unwrap().call_ns as f64 / 1e9;
     let rate = history.len() as f64 / took_s;
-    // A busy machine may fall behind; nothing may run ahead.
+    // A busy machine may stay below the requested rate, so only an upper limit is checked.
     assert!(rate < 450.0, "{rate} a second");
 }
 

@@ -15,8 +15,9 @@ const SCRIPT: &str = "local lists = {} for at, key in ipairs(KEYS) do \
                       if ARGV[at] == '' then lists[at] = redis.call('GET', key) or '' \
                       else redis.call('APPEND', key, ARGV[at]) lists[at] = '' end end return lists";
 
-/// Like [`SCRIPT`], but declares only the first key and finds the others in `ARGV`, after the elements. It
-/// discovers them while it runs, so it must acquire its latches again.
+/// Like [`SCRIPT`], but declares only the first key and finds the others in `ARGV`, after the elements. The
+/// node learns of these keys only while the script runs, so it must acquire the script's latches (its
+/// in-memory claims on the keys) again.
 const DISCOVERING_SCRIPT: &str = "local lists, count = {}, #ARGV / 2 for at = 1, count do \
                                   local key = ARGV[count + at] \
                                   if ARGV[at] == '' then lists[at] = redis.call('GET', key) or '' \

@@ -1,9 +1,9 @@
 //! A Redis protocol client that classifies every operation's outcome, as [`super::Client`] does over HTTP.
 //!
-//! A failed connect is `fail`, as is any error reply except `UNKNOWN`. A broken connection, a timeout and
-//! `UNKNOWN` are `unknown`. A read without a reply is `fail`, since it has no effect. On the cluster port the
-//! client follows `MOVED`, which means that nothing was executed. This protocol carries no versions or group
-//! times.
+//! A failed connect is `fail` (certainly not applied), as is any error reply except `UNKNOWN`. A broken
+//! connection, a timeout and `UNKNOWN` are `unknown` (possibly applied). A read without a reply is `fail`,
+//! since it has no effect. On the cluster port the client follows `MOVED`, which means that nothing was
+//! executed. This protocol carries no versions or group times.
 
 mod lists;
 mod queues;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 pub use self::lists::{ListOperation, TxnMethod};
 use super::{OPERATION_TIMEOUT, OperationResult};
 
-/// Maximum number of redirections per operation. Leaders rarely move.
+/// Maximum number of redirections per operation. A few are enough, because leaders rarely move.
 const REDIRECTS_MAX: usize = 5;
 
 /// A Redis protocol client with one connection per node.

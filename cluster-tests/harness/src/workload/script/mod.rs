@@ -1,4 +1,5 @@
-//! Workload scripts: for each kind, a script chooses a client's operations and tracks their results.
+//! Workload scripts. For each kind of workload, a script (Rust code, not a Lua script) chooses a client's
+//! next operation, and learns from the results of the earlier ones.
 
 mod append;
 mod batch;

@@ -19,8 +19,8 @@ const TTL_MS_MIN: u64 = 50;
 const TTL_MS_MAX: u64 = 5000;
 /// A key is polled from this long before its expiry time until this long after it.
 const NEAR_NS: u64 = 15_000_000;
-/// How long after its expiry time a key is polled if it has not been seen absent yet. On a busy machine a
-/// client may run late, and reads fail while the group has no leader.
+/// How long after its expiry time a key is still polled if no read has found it absent yet. On a busy
+/// machine a client may run late, and reads fail while the group has no leader.
 const UNSEEN_NS: u64 = 1_000_000_000;
 /// The pause between polls, so that polling clients leave CPU time for others.
 const POLL_PAUSE: Duration = Duration::from_millis(1);
@@ -38,7 +38,8 @@ pub(super) struct Ttl {
     deadlines: Vec<Deadline>,
 }
 
-/// When a key should expire, and until when to poll it, in ns on the run's clock.
+/// A key that this client tracks: its expected expiry time (`at`), and until when to poll it, in ns on the
+/// history's clock.
 #[derive(Debug)]
 struct Deadline {
     key: String,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Fault;
 
-/// The fault is armed once per this many operations.
+/// The store's deliberate bug is armed once per this many operations, and triggers at the next opportunity.
 const FAULT_INTERVAL: u64 = 20;
 /// How long the `ExpireLate` fault keeps keys past their expiry time.
 const EXPIRES_LATE_MS: u64 = 200;
@@ -43,7 +43,7 @@ struct Entry {
 struct Live {
     value: Value,
     version: u64,
-    /// Group time, ms.
+    /// The expiry time, in ms of group time.
     deadline: Option<u64>,
     written: u64,
 }
