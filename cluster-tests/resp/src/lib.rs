@@ -1,8 +1,8 @@
 //! The RESP client of the tests, the fuzzer and the benchmarks.
 //!
 //! [`Connection`] sends commands and reads replies. Callers that do their own I/O use [`push_command`] and
-//! [`Value::read`]. The crate shares no code with the server, so a protocol bug there cannot cancel itself
-//! out.
+//! [`Value::read`]. The crate shares no code with the server, so that a protocol bug in the server is not
+//! hidden by the same bug in the client.
 
 #![forbid(unsafe_code)]
 
