@@ -49,7 +49,8 @@ pub struct Outcome {
     pub simulated_s: f64,
     /// The writes that the check of the failover promise applied to.
     pub failover: Coverage,
-    /// The most chunks of large values that one node had staged at a time. Only sampled if chunks are small.
+    /// The most chunks of incomplete large values that one node had staged at a time. It is only sampled if
+    /// the plan reduces the chunk size.
     pub staged_chunks_max: u64,
     /// The clients' history. Not serialised.
     #[serde(skip)]

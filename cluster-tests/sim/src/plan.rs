@@ -80,18 +80,19 @@ pub enum Fault {
     /// Links drop large packets, as with a wrong MTU. It is sampled separately too.
     LargePacketLoss,
     /// A leadership transfer while messages to the leader are delayed, so that old responses arrive after
-    /// another node leads. Only profiles use this fault and the ones below; swarm testing samples their
-    /// individual steps.
+    /// another node leads. This fault and the ones below consist of several steps, and only profiles use
+    /// them. Ordinary plans sample the steps as separate faults.
     LateResponses,
-    /// A leadership transfer whose vote requests are delayed until about when another node is elected. They
-    /// override leases, including that of the new leader.
+    /// A leadership transfer whose vote requests are delayed until about when another node is elected. Such
+    /// requests override leases, including that of the new leader.
     LateTransfer,
     /// A follower is killed and restarts within a lease, just as its leader is isolated, while another voter
     /// that lost contact with the leader is campaigning.
     ForgetfulVoter,
     /// One voter falls behind. Then the leader is isolated, just as the voter it relied on loses power.
     LonelyLeader,
-    /// A leader is isolated and the others lose power. It returns after they have stopped waiting for it.
+    /// A leader is isolated and the other nodes lose power. The leader returns only after they have stopped
+    /// waiting for it.
     LateSurvivor,
     /// A node loses the replies to writes that were committed. It retries them after a leader change, a
     /// restart from snapshots, or a slot migration. The plan must also contain [`Fault::MoveSlots`].
@@ -171,7 +172,8 @@ pub enum Script {
     NarrowLinks,
 }
 
-/// A measurement of the coordinator of cross-group writes.
+/// A measurement of the coordinator of cross-group writes. That node commits the unconditional writes of
+/// many clients in one transaction, called a *commit round*.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scenario {
     /// Cross-group writes to a thousand keys, compared with a million.
@@ -184,7 +186,8 @@ pub enum Scenario {
     FullNamespace,
     /// Single cross-group writes over links with a long delay.
     RoundTrips,
-    /// A key that the commit rounds write is latched for a long time, first once and then repeatedly.
+    /// A key that the commit rounds write is latched (reserved, as by a slow script) for a long time, first
+    /// once and then repeatedly.
     SlowScripts,
     /// The coordinator changes, and then pauses.
     CoordinatorChange,
@@ -209,7 +212,8 @@ pub struct Plan {
     pub replication_factor: usize,
     /// Heartbeat, shortest and longest election timeout, ms.
     pub timing_ms: [u64; 3],
-    /// Other timeouts, which each process uses instead with a probability of a half, as in a rolling restart.
+    /// Alternative timeouts. Each new process uses them instead of `timing_ms` with a probability of a
+    /// half, as in a rolling restart.
     pub other_timing_ms: Option<[u64; 3]>,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: u64,
@@ -219,7 +223,7 @@ pub struct Plan {
     pub sync_ns: (u64, u64),
     /// The conditions of a healthy link.
     pub link: Link,
-    /// The most latency that a link has in addition, in ns. Each link has its own.
+    /// The maximum extra latency of a link, in ns. Each link has its own extra latency.
     pub distance_max_ns: u64,
     /// The limit of the Redis clients' cache, or `None` if the nodes run no Redis server.
     pub redis: Option<CacheLimit>,
@@ -229,8 +233,9 @@ pub struct Plan {
     pub scenario: Option<Scenario>,
     /// The number of clients.
     pub clients: u64,
-    /// How many of the first clients are pinned to one node and only read. Other clients get stuck on a
-    /// partitioned node and send it no request at the moment its lease expires.
+    /// How many of the first clients are pinned to one node and only read. They are needed to detect stale
+    /// reads: the other clients get stuck on a partitioned node, and send it no request at the moment its
+    /// lease expires.
     pub pinned_readers: u64,
     /// The consistency of the pinned clients' reads.
     pub pinned_reads: Consistency,
@@ -238,14 +243,16 @@ pub struct Plan {
     pub txn_clients: u64,
     /// The percentage of those clients' requests that are pipelines.
     pub pipeline_percent: u32,
-    /// Whether commits have their entries counted, are sometimes delegated, run beside backups, and are
-    /// checked for starvation.
+    /// Whether cross-group commits get additional tests: their log entries are counted, some are executed
+    /// on behalf of a sender that recovers their outcome, backups run concurrently, and starvation is
+    /// checked.
     pub checks_commits: bool,
     /// The size of the chunks in which nodes send large values, in bytes.
     pub chunk_bytes: usize,
     /// The number of additional clients whose values span several chunks.
     pub large_value_clients: u64,
-    /// Whether the simulation continues until no value is staged, which may take another simulated minute.
+    /// Whether the simulation continues until no chunks of incomplete large values remain staged, which may
+    /// take another simulated minute.
     pub checks_staged_leaks: bool,
     /// The largest key quota of the eviction workload's namespace. 0 disables the workload.
     pub eviction_keys_max: u64,
@@ -376,7 +383,8 @@ impl Plan {
         }
     }
 
-    /// How far expiry may deviate from real time. Crashes and outages do not affect that.
+    /// How far expiry may deviate from real time under this plan's faults. Crashes and outages do not
+    /// increase the tolerance.
     pub(crate) fn expiry_tolerances(&self) -> Tolerances {
         let harmless = [
             Fault::MoveSlots,

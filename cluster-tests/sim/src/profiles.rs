@@ -1,5 +1,9 @@
 //! Simulation profiles: plans restricted to one area, for bugs that need a rare sequence of rare events.
-//! Swarm testing finds those too, but needs many more seeds.
+//! Unrestricted random plans find those bugs too, but need many more seeds.
+//!
+//! Some profiles are *scripted*: they run a fixed sequence of faults that once exposed a bug. Others are
+//! *scenarios*, which measure the coordinator of cross-group writes. That node commits the unconditional
+//! writes of many clients in one transaction, called a *commit round*.
 
 use clap::ValueEnum;
 use quorate_checker::history::Consistency;
@@ -79,8 +83,8 @@ pub enum Profile {
     Chunks,
     /// Default timings, with links that stay cut or slow for good while a majority must serve.
     Liveness,
-    /// A majority or all nodes are down for longer than the TTLs, which are read by commands, scripts and
-    /// transactions.
+    /// A majority or all nodes are down until keys have passed their expiry times. Commands, scripts and
+    /// transactions then read these keys.
     Outages,
     /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the
     /// generated faults.
@@ -96,7 +100,8 @@ pub enum Profile {
     NarrowLinks,
     /// Scenario: cross-group writes to a thousand keys, compared with a million.
     PopularKeys,
-    /// Scenario: other requests need the keys that consecutive rounds lock.
+    /// Scenario: other requests need the keys that consecutive commit rounds (batches of cross-group
+    /// writes) lock.
     FairRounds,
     /// Scenario: cross-group writes of 768 clients, compared with 48.
     ManyClients,
@@ -104,16 +109,16 @@ pub enum Profile {
     FullNamespace,
     /// Scenario: single cross-group writes over links with a long delay.
     RoundTrips,
-    /// Scenario: a key of the rounds is latched for long, once and then repeatedly.
+    /// Scenario: a slow script blocks a key that the commit rounds write, once and then repeatedly.
     SlowScripts,
     /// Scenario: the coordinator changes, and then pauses.
     CoordinatorChange,
-    /// Scenario: the coordinator is killed during a round. With odd seeds it loses power.
+    /// Scenario: the coordinator is killed during a commit round. With odd seeds it loses power.
     CoordinatorCrash,
     /// Scenario: the coordinator is killed while all kinds of transactions compete for a few keys on slow
     /// machines.
     ContendedCrash,
-    /// Scenario: a group loses its quorum during a round. With odd seeds its leader survives.
+    /// Scenario: a group loses its quorum during a commit round. With odd seeds its leader survives.
     LostQuorum,
     /// Scenario: the disk of a leader stops responding.
     StalledDisk,
@@ -390,7 +395,8 @@ impl Plan {
                     Fault::Transfer,
                     Fault::Snapshot,
                     Fault::Kill,
-                    // These two faults prolong a cut-over, until the source's resolver finds it overdue.
+                    // These two faults prolong the final step of a migration, until the source group finds
+                    // it overdue and determines the outcome itself.
                     Fault::SlowLink,
                     Fault::Pause,
                 ],
@@ -434,8 +440,8 @@ impl Plan {
                 ..three
             },
 
-            // Other writes sync the log, and other faults interfere with the rare `LonelyLeader` fault. Some
-            // seeds therefore run with neither.
+            // The writes of other clients sync the log, and other faults interfere with the rare
+            // `LonelyLeader` fault. Some seeds therefore run with neither.
             Profile::SemiSync if self.txn_clients == 0 => Self {
                 durability: DurabilityMode::SemiSync,
                 faults: vec![Fault::LonelyLeader],
@@ -470,7 +476,8 @@ impl Plan {
                 ],
                 nodes: self.nodes,
                 replication_factor: self.replication_factor,
-                // Each of these clients' writes also syncs all earlier writes.
+                // There are few clients, because each of their `sync` writes also syncs all earlier writes,
+                // which can then no longer be lost.
                 clients: self.txn_clients,
                 pause_ns: 800 * MS,
                 fault_interval_ns: 1500 * MS,
@@ -530,7 +537,8 @@ impl Plan {
                     Fault::ClockJump,
                     Fault::Pause,
                     Fault::Kill,
-                    // A wall clock moves the time of a group only after an outage.
+                    // This fault is needed because a wall clock moves the time of a group only after an
+                    // outage.
                     Fault::KillMany,
                     Fault::IsolateLeader,
                     Fault::SlowLink,

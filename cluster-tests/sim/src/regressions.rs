@@ -1,7 +1,8 @@
-//! The faults of regression tests, as scripts.
+//! The faults of the simulator's regression tests, written as scripts: fixed sequences of steps.
 //!
 //! A seed that once found a bug produces other events after any change to the code, and then passes without
-//! testing anything. A script waits for the state that the bug needs, and fails if that state does not occur.
+//! testing anything. A script waits for the state that the bug needs, and fails if that state does not
+//! occur.
 
 use std::io::ErrorKind;
 use std::sync::mpsc;
@@ -32,7 +33,8 @@ const REQUESTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a disk stays stuck, in ns. That outlasts a write, a removal and another write.
 const STUCK_NS: u64 = 3 * WITHIN_NS;
-/// How long the links stay narrow, in ns. That outlasts a repeated test of each link.
+/// How long the links stay narrow (pass small messages but not data), in ns. That is long enough for the
+/// nodes to test each link more than once.
 const NARROW_NS: u64 = 8 * SECOND;
 /// The time in which every write must succeed while links are narrow.
 const REROUTED_WITHIN: Duration = Duration::from_secs(3);
@@ -86,8 +88,9 @@ fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the failure stops the leader", WITHIN_NS, |cluster| !cluster.machines[&leader].is_up())
 }
 
-/// Requires that the group still commits after the request. The seed decides which of the voters leads,
-/// whether the stuck one has already missed a write, and whether a voter or its whole node is to be removed.
+/// Requests the removal of one voter while the disk of another is stuck, and requires that the group still
+/// commits afterwards. The seed decides which of the voters leads, whether the stuck one has already missed
+/// a write, and whether a voter or its whole node is to be removed.
 fn remove_beside_stuck_voter(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready() && cluster.converged()
@@ -133,7 +136,8 @@ fn remove_beside_stuck_voter(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the stuck voter catches up", STUCK_NS, Cluster::converged)
 }
 
-/// Requires that no write fails, while a client at every node writes 2 kB ten times a second.
+/// Makes the leader's links to two peers narrow, and requires that no write fails while a client at every
+/// node writes 2 kB ten times a second.
 fn narrow_two_links_of_the_leader(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready() && cluster.converged()

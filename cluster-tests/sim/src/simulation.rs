@@ -1,6 +1,8 @@
-//! Steps a cluster and its faults and workloads through time, and checks the invariants.
+//! The main loop of the simulator: it advances a cluster, its faults and its workloads in ticks of one
+//! simulated millisecond, and checks the invariants after each tick.
 //!
-//! Workloads and checkers use a [`Simulation`] to wait. It knows workloads only as [`Workload`]s.
+//! Workloads and checkers call the methods of [`Simulation`] to let time pass until a condition holds. The
+//! simulation knows workloads only through the trait [`Workload`].
 
 use crate::cluster::Cluster;
 use crate::faults::Nemesis;
@@ -41,7 +43,7 @@ pub(crate) struct Simulation {
     pub(crate) cluster: Cluster,
     pub(crate) nemesis: Nemesis,
     pub(crate) observer: ReplicaObserver,
-    /// The most chunks that one node has had staged at a time.
+    /// The most chunks of incomplete large values that one node has had staged at a time.
     pub(crate) staged_chunks_max: u64,
     workloads: Vec<Box<dyn Workload>>,
 }
@@ -74,8 +76,8 @@ impl Simulation {
         if self.cluster.plan.large_value_clients > 0 {
             self.staged_chunks_max = self.staged_chunks_max.max(self.cluster.staged_chunks());
         }
-        // Computing a digest after every entry would dominate the run time of a scenario. A scenario compares
-        // the replicas at its end instead.
+        // A scenario, which is a performance measurement, skips the invariants: hashing each replica's
+        // state after every entry would dominate its run time. It compares the replicas at its end instead.
         if self.cluster.plan.scenario.is_some() {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! Checks that each group with a majority serves while others have none.
+//! A check at the end of a simulation: when some groups lose their majority, the groups that still have one
+//! must keep serving, and requests for the lost groups must fail quickly.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use crate::world::clock::{MS, SECOND};
 
 /// The kind of this check's violations.
 const KIND: &str = "group-liveness";
-/// The request timeout, and the time to notice the failures, in ns.
+/// How long the survivors get to declare a group down, in ns: the request timeout, plus the time to notice
+/// the failures.
 const DOWN_AFTER_NS: u64 = 7 * SECOND;
 /// The time in which the requests for a group that is down must fail, in addition to their round trips, in
 /// ns.
@@ -63,7 +65,8 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     sim.pass(DOWN_AFTER_NS)?;
 
     match check_survivors(sim, &survivors, &served, &lost) {
-        // A disk error that was injected earlier has stopped a survivor too.
+        // Ignore the violation if a process has started or ended meanwhile: a disk error that was injected
+        // earlier has then stopped a survivor too.
         Err(violation) if violation.kind == KIND && process_starts(&sim.cluster) != before => {}
         checked => checked?,
     }

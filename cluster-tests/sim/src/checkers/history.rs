@@ -22,7 +22,7 @@ pub(crate) fn check(history: &[Operation], plan: &Plan) -> Result<(), Violation>
     };
     match verdict.violations.first() {
         Some(first) => Err(Violation::new("history", format!("{:?} {verdict}", first.kind))),
-        // An undecided search is not a violation.
+        // A linearizability search that reached its step limit without a result is not a violation.
         None => Ok(()),
     }
 }

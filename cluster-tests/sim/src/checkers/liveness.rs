@@ -234,7 +234,7 @@ fn begin(
     let operations = names.iter().map(|name| (name.clone(), input.clone())).collect();
     if let Some(machine) = cluster.machines.get(&number) {
         machine.spawn(move |node| async move {
-            // The receiver is still waiting.
+            // The send cannot fail while the caller is still waiting for the result.
             let _ = sender.send(execute(node, operations, OPERATION_MAX).await);
         });
     }

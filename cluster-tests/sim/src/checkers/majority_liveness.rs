@@ -24,8 +24,8 @@ const KIND: &str = "majority-liveness";
 const ADAPTED_WITHIN_NS: u64 = 10 * SECOND;
 /// The pause before each series of operations, in ns. It outlasts a lease, which steady writes would renew.
 const IDLE_NS: u64 = 1200 * MS;
-/// A leader must have been replaced if its round trip to a quorum exceeds this, in ns, and twice that of the
-/// majority.
+/// The longest acceptable round trip from a leader to a quorum, in ns. A slower leader must have been
+/// replaced, unless the links within the healed majority are so slow that they justify a higher limit.
 const LEADER_ROUND_TRIP_MAX_NS: u64 = 350 * MS;
 
 /// Requires that after [`ADAPTED_WITHIN_NS`], every node that reaches a majority reads and writes in every
@@ -54,7 +54,8 @@ pub(crate) fn process_starts(cluster: &Cluster) -> Vec<(u64, bool)> {
     cluster.machines.values().map(|machine| (machine.starts, machine.is_up())).collect()
 }
 
-/// Returns the voters of each group, unless this run is not checked or they may still change.
+/// Returns the voters of each group. Returns `None` if the plan does not enable this check, if its faults
+/// may still change voters or slots, if it relaxes durability, or if a group has not bootstrapped.
 pub(crate) fn stable_voters(cluster: &Cluster) -> Option<Vec<BTreeSet<u64>>> {
     let plan = &cluster.plan;
     let moves_data =
@@ -105,8 +106,8 @@ fn check_progress(
         }
     }
     let cluster = &sim.cluster;
-    // A narrow link is noticed only when data is sent over it, so a leader with such a link may lose its role
-    // at any time.
+    // A narrow link, which passes small messages but not data, is noticed only when data is sent over it. A
+    // leader with such a link may therefore lose its role at any time.
     let must_stay = |leader: Option<u64>| leader.is_none_or(|leader| !has_narrow_link(cluster, leader));
     if before.iter().zip(leaders(cluster)).any(|(&before, now)| before != now && must_stay(before)) {
         return Err(violation(cluster, format!("the leaders {before:?} have changed")));

@@ -1,4 +1,5 @@
-//! The checks of the whole cluster that follow the faults. [`crate::invariants`] are checked during them.
+//! The checks of the whole simulated cluster that run after the phase of random faults.
+//! [`crate::invariants`] are checked during that phase as well.
 
 pub(crate) mod group_liveness;
 pub(crate) mod history;

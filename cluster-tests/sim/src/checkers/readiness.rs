@@ -1,5 +1,6 @@
-//! Checks the readiness rule in both directions (`docs/design/recovery.md`): a node that serves less than a
-//! neighbour is unready, and a node that serves everything stays in service.
+//! Checks that simulated nodes report their readiness correctly. The readiness rule
+//! (`docs/design/recovery.md`) has two directions: a node that serves fewer groups than a neighbour (a node
+//! that it can reach directly) must be unready, and a node that serves all groups must stay ready.
 //!
 //! Reads show what a node serves, so the check does not depend on the nodes' own reports.
 
@@ -20,7 +21,8 @@ use crate::world::net::Link;
 
 /// The kind of this check's violations.
 pub(crate) const KIND: &str = "readiness";
-/// The request timeout, and the time to notice a failure, in ns.
+/// How long a node may take to become unready, in ns: the request timeout, plus the time to notice a
+/// failure.
 const UNREADY_AFTER_NS: u64 = 7 * SECOND;
 
 /// What a client sees of one node.
@@ -30,8 +32,9 @@ struct Observation {
     failing_checks: Vec<String>,
 }
 
-/// Cuts links of a healed cluster so that one node has a single neighbour, which itself needs a relay to
-/// reach a leader. No route has two relays, so that node cannot serve the leader's group.
+/// Cuts links of a healed cluster so that one node has a single neighbour, which itself reaches a leader
+/// only through a third node (a relay). No route has two relays, so the first node cannot serve that
+/// leader's group. Then checks the rule, and heals the links.
 pub(crate) fn check_partial_partition(sim: &mut Simulation) -> Result<(), Violation> {
     let cluster = &sim.cluster;
     let mut nodes = cluster.numbers(Machine::is_running);
@@ -39,7 +42,8 @@ pub(crate) fn check_partial_partition(sim: &mut Simulation) -> Result<(), Violat
         return Ok(());
     }
 
-    // If the neighbour leads another group, the node still serves that one.
+    // Sort the leaders first, so that the neighbour leads another group if possible. The remote node then
+    // still serves that group.
     let leaders: BTreeSet<u64> =
         (1..=cluster.plan.groups).filter_map(|group| cluster.leader_of(group)).collect();
     nodes.shuffle(&mut cluster.seed.stream("partial partition"));
@@ -54,7 +58,8 @@ pub(crate) fn check_partial_partition(sim: &mut Simulation) -> Result<(), Violat
     let before = process_starts(&sim.cluster);
     sim.pass(UNREADY_AFTER_NS)?;
     match check(sim, &nodes) {
-        // A disk error that was injected earlier has stopped a node.
+        // Ignore the violation if a process has started or ended meanwhile: a disk error that was injected
+        // earlier has then stopped a node.
         Err(violation) if violation.kind == KIND && process_starts(&sim.cluster) != before => {}
         checked => checked?,
     }
@@ -74,15 +79,17 @@ fn set_links(cluster: &Cluster, pairs: &[(u64, u64)], link: Link) {
     }
 }
 
-/// Checks the rule while the faults do not change. `trusted` are nodes that need no narrow link, so that a
-/// successful read proves that they serve its group.
+/// Checks the rule while the faults do not change. `trusted` are the nodes that do not depend on a narrow
+/// link, which passes small messages but not data. Only at such a node does a successful read prove that
+/// the node serves the key's group.
 pub(crate) fn check(sim: &mut Simulation, trusted: &[u64]) -> Result<(), Violation> {
     let first = observe(sim)?;
     if find_problem(&sim.cluster, &first, trusted).is_none() {
         return Ok(());
     }
 
-    // The rule gives a node a request timeout, so only a problem that lasts is a violation.
+    // The rule allows a node one request timeout to change its readiness, so only a problem that lasts is a
+    // violation.
     sim.pass(UNREADY_AFTER_NS)?;
     let second = observe(sim)?;
     match find_problem(&sim.cluster, &second, trusted) {

@@ -1,5 +1,6 @@
-//! Executes simulated operations through the Redis protocol's own paths: pipelines, and the reads of scripts
-//! and transactions.
+//! Executes the operations of simulated clients through the different internal APIs of a node, so that the
+//! same history checks cover all of them: the general API, the pipelines of the Redis protocol, the reads
+//! of scripts and transactions, and a near cache in the application.
 
 use std::time::Duration;
 
@@ -83,8 +84,8 @@ async fn execute_pipeline(
     operations.iter().zip(written).map(|((_, input), written)| classify_write(input, written)).collect()
 }
 
-/// Returns a result for each write. Those after an early stop count as not applied, which the checkers
-/// verify.
+/// Executes writes as a pipeline, and returns a result for each. If the node stops before the end of the
+/// pipeline, the remaining writes are reported as not applied, and the history checks verify that.
 pub(crate) async fn write_pipeline(
     node: &ClusterNode,
     writes: &[Command],
@@ -109,7 +110,8 @@ async fn read_as_script(
     Some(vec![OperationResult { time_ms: None, age_ms: None, ..classify_read(name, Ok(found)) }])
 }
 
-/// Reads through the log.
+/// Reads as a command of a transaction does: through the Raft log. Returns `None` unless the operation is a
+/// single linearizable read that succeeds.
 async fn read_in_transaction(
     node: &ClusterNode,
     operations: &Operations,

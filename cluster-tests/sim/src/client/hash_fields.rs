@@ -1,5 +1,5 @@
-//! Operations on hash fields. They are planned by the planners of the Redis commands, so the simulator
-//! proposes what the RESP server would.
+//! Executes simulated operations on hash fields. The real planners of the Redis commands translate each
+//! operation to a read or a state machine command, so the simulator proposes what the RESP server would.
 
 use bytes::Bytes;
 use quorate_checker::hash_field::{self, FieldReply};
@@ -16,7 +16,7 @@ use quorate_state::map::ValuePart;
 
 use crate::client::result::OperationResult;
 
-/// All TTLs are relative, so no plan depends on the wall clock.
+/// The context for planning commands. Its wall clock can be 0, because all TTLs are relative.
 const CONTEXT: Context = Context {
     namespace: DEFAULT_NAMESPACE,
     databases: 1,

@@ -1,5 +1,6 @@
-//! A simulated application with a near cache (`quorate_client::NearCache`) next to each node. Its reads are
-//! checked as local reads: none may be older than its reported age.
+//! A simulated application with a near cache (`quorate_client::NearCache`, a cache inside the application's
+//! process) next to each node. Its reads are checked as local reads: none may be older than its reported
+//! age.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -56,7 +57,8 @@ fn to_result(NearRead { entry, age }: NearRead) -> OperationResult {
         value: String::from_utf8_lossy(entry.value.bytes()).into_owned(),
         version: Some(entry.version),
     });
-    // The cache measures an entry's age at the time of the response, and a history at the time of the call.
+    // The cache measures an entry's age at the time of the response, whereas a history measures it at the
+    // time of the call. The cache's value is therefore an upper bound, once it is rounded up.
     let age_ms = Some(age.as_millis() as u64 + 1);
     OperationResult {
         outcome: Outcome::Ok,

@@ -1,5 +1,6 @@
 //! Records the requests and faults of a simulation for the check of the failover promise
-//! ([`quorate_checker::failover`]).
+//! ([`quorate_checker::failover`]), by which a leader change must not cause errors while a majority works.
+//! Each fault is recorded as a period in which it excuses some errors.
 //!
 //! The state of processes and links is sampled on every tick, because faults overlap and undo each other.
 
@@ -12,8 +13,8 @@ use crate::outcome::Violation;
 use crate::plan::{DurabilityMode, Fault, Plan};
 use crate::world::clock::{MS, SECOND};
 
-/// A failover may take this many of the longest election timeouts: the lease, an election, and two failed
-/// ones.
+/// A failover may take this many times the longest election timeout: once for the old leader's lease to
+/// end, once for an election, and twice for failed elections.
 const FAILOVER_ELECTIONS: u64 = 4;
 /// The additional time for reconnections and retransmissions in a failover, in ns.
 const RECONNECT_NS: u64 = SECOND;
@@ -57,7 +58,8 @@ impl FailoverLog {
                 self.add(Effect::Delay, now_ns, u64::MAX)
             }
             Fault::FullDisk => self.add(Effect::Exemption, now_ns, duration_ns),
-            // A restarted group advances its time by the wall clock, which can expire the stored results.
+            // A restarted group advances its time by the wall clock, which can expire the results that are
+            // stored for retried writes.
             Fault::ClockJump => self.add(Effect::Exemption, now_ns, u64::MAX),
             _ => {}
         }
@@ -132,7 +134,7 @@ impl Cluster {
         if link.cut || link.refuses || link.drops_connects || link.packet_bytes_max.is_some() {
             Some(Effect::LinkFailure(from, to))
         } else if link.loss_ppm > usual.loss_ppm {
-            // `docs/reference/limitations.md` lists lossy links.
+            // Any request may time out on a lossy link, as `docs/reference/limitations.md` states.
             Some(Effect::Delay)
         } else {
             let is_slow = 2 * (link.latency_ns + link.jitter_ns) > self.plan.round_trip_supported_ns();

@@ -50,9 +50,10 @@ pub(crate) struct Machine {
     pub(crate) number: u64,
     /// The number of processes started on this machine.
     pub(crate) starts: u64,
-    /// A number that changes when it loses power.
+    /// A number that changes whenever the machine loses power.
     pub(crate) boot_id: u64,
-    /// Whether it lost power and some replica had not yet recovered when its last process ended.
+    /// Whether the machine may have lost acknowledged entries when its last process ended: it lost power,
+    /// or some replica had not yet recovered from an earlier power loss.
     ended_in_doubt: bool,
     pub(crate) clock: Rc<Clock>,
     pub(crate) disk: FaultyDisk,
@@ -60,7 +61,8 @@ pub(crate) struct Machine {
     /// The minimum and maximum sync latency, in ns.
     pub(crate) sync_ns: (u64, u64),
     pub(crate) config: Config,
-    /// Two sets of the heartbeat and the election timeouts, in ms, of which each new process gets one.
+    /// Two alternative settings of the heartbeat interval and the two election timeouts, in ms. Each new
+    /// process gets one of them at random.
     pub(crate) timings_ms: Option<[[u64; 3]; 2]>,
     is_disk_full: bool,
     process_state: ProcessState,
@@ -152,7 +154,7 @@ impl Machine {
         self.process().map_or(self.ended_in_doubt, |process| process.log().may_have_lost_entries(group))
     }
 
-    /// SIGSTOP.
+    /// Pauses the process, as SIGSTOP does.
     pub(crate) fn pause(&mut self) {
         self.process_state = match std::mem::replace(&mut self.process_state, ProcessState::Off) {
             ProcessState::Running(process) => ProcessState::Stopped(process),
@@ -160,7 +162,7 @@ impl Machine {
         };
     }
 
-    /// SIGCONT.
+    /// Resumes a paused process, as SIGCONT does.
     pub(crate) fn resume(&mut self) {
         self.process_state = match std::mem::replace(&mut self.process_state, ProcessState::Off) {
             ProcessState::Stopped(process) => ProcessState::Running(process),

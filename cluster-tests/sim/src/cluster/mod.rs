@@ -1,8 +1,8 @@
 //! The simulated cluster (machines and network), and the records of what clients have seen of it.
 //!
-//! Each tick first delivers what is due, then runs the machines one at a time, in random order, until the end
-//! of the tick. Machines never run concurrently, and one machine's actions reach the others in the next tick
-//! at the earliest.
+//! Simulated time advances in *ticks* of one millisecond. Each tick first delivers the packets that are
+//! due, then runs the machines one at a time, in random order, until the end of the tick. Machines never
+//! run concurrently, and one machine's actions reach the others in the next tick at the earliest.
 
 mod failover_log;
 pub(crate) mod machine;
@@ -184,7 +184,8 @@ impl Cluster {
         self.plan.durability != DurabilityMode::SemiSync || (1..=self.plan.groups).all(stays_minority)
     }
 
-    /// The most chunks of large values that any node has staged now.
+    /// The most chunks that any node has staged now. A chunk is staged while its large value is still
+    /// incomplete.
     pub(crate) fn staged_chunks(&self) -> u64 {
         self.machines.values().filter_map(Machine::node).map(ClusterNode::staged_chunks).max().unwrap_or(0)
     }
@@ -194,7 +195,8 @@ impl Cluster {
         self.machines.values().filter(|machine| which(machine)).map(|machine| machine.number).collect()
     }
 
-    /// A time later than all before, for a call or a return.
+    /// Returns a timestamp for a call or a return. It is later than all earlier timestamps, even within one
+    /// tick.
     pub(crate) fn stamp(&mut self) -> u64 {
         self.stamp_ns = self.next_stamp();
         self.stamp_ns

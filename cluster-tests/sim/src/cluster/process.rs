@@ -127,7 +127,8 @@ impl Process {
         self.steps.is_idle()
     }
 
-    /// Runs the idle log's periodic work: sealing the last batch and retrying after a full disk.
+    /// Runs the idle log's periodic work: it seals the last batch (appends an empty batch, which proves
+    /// that the last one was durable), and retries after a full disk.
     pub(crate) fn run_idle_work(&mut self) {
         let _inside = self.runtime.enter();
         self.steps.seal();

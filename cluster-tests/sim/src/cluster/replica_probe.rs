@@ -1,4 +1,5 @@
-//! Reads the replica state of a simulated process for the invariants.
+//! Reads the state of a simulated process's replicas from outside, so that the simulator can check its
+//! invariants.
 
 use quorate_group::simulation_probe::{GroupProbe, Role, VoteProbe};
 use quorate_primitives::key::Key;

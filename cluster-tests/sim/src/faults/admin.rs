@@ -71,7 +71,7 @@ impl Nemesis {
         });
     }
 
-    /// Turns a machine off for good.
+    /// Cuts the power to a machine, which then stays off for good.
     pub(crate) fn destroy(&mut self, cluster: &mut Cluster, number: u64) {
         self.lost.push(number);
         self.crash(cluster, &[number], true, 0);

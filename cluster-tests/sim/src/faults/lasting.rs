@@ -1,4 +1,5 @@
-//! Faults that last for good, for the check that a majority makes progress despite them.
+//! Heals only a majority of the nodes and leaves all other faults in place, or adds more.
+//! `checkers/majority_liveness.rs` then checks that this majority makes progress despite them.
 
 use std::collections::BTreeSet;
 

@@ -20,7 +20,7 @@ use crate::world::net::Link;
 const DEAF_NS: u64 = 60 * MS;
 /// How long the sender stays isolated, in ns. Most client timeouts are longer.
 const ISOLATION_NS: u64 = 1000 * MS;
-/// The time that the other nodes get for their snapshots, in ns.
+/// The time that the other nodes get to take their snapshots before they are restarted, in ns.
 const SNAPSHOT_NS: u64 = 300 * MS;
 /// The time without faults in which the sender retries and clients read the result, in ns.
 const RETRY_NS: u64 = 700 * MS;

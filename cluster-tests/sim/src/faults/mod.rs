@@ -1,7 +1,7 @@
-//! Fault injection and healing in the simulator.
+//! The simulator's fault injector, the `Nemesis`.
 //!
 //! The `Plan` sets the kinds and rate of faults. This module samples each fault's time, target and
-//! duration, injects it, and undoes it. Faults may overlap.
+//! duration, injects it, and schedules an `Undo` that ends it. Faults may overlap.
 
 mod admin;
 mod lasting;

@@ -1,4 +1,5 @@
-//! Network faults in the simulator: partitions of various shapes, and slow or narrow links.
+//! Network faults in the simulator: partitions of various shapes, slow links, and narrow links, which have
+//! very little bandwidth or drop large packets.
 
 use rand::Rng;
 use rand::seq::SliceRandom;
@@ -63,7 +64,8 @@ impl Nemesis {
         links
     }
 
-    /// Most clients write small values, so the limit is often the smallest that IPv4 allows.
+    /// Returns a link that drops large packets. Most clients write small values, so the limit is often the
+    /// smallest that IPv4 allows.
     pub(super) fn with_wrong_mtu(&mut self, usual: Link) -> Link {
         Link { packet_bytes_max: Some(if self.random.random_bool(0.5) { 576 } else { 1400 }), ..usual }
     }

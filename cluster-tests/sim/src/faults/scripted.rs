@@ -1,4 +1,5 @@
-//! Scripted faults whose steps need precise timing, which swarm testing rarely hits by chance.
+//! Faults that consist of several precisely timed steps. Independent random faults would rarely produce
+//! these sequences by chance.
 
 use std::time::Duration;
 
@@ -60,8 +61,9 @@ impl Nemesis {
     }
 
     /// Starts a leadership transfer, and delays the transferee's messages until about when the other voters
-    /// elect a leader. Their link is slow too, which prolongs the time in which that leader has not committed
-    /// an entry and the transferee can still win. No other fault starts meanwhile.
+    /// elect a leader. The link between those voters is slow too. That prolongs the time in which their new
+    /// leader has not committed an entry, so that the transferee can still win. No other fault starts
+    /// meanwhile.
     pub(super) fn transfer_with_late_vote_requests(&mut self, cluster: &mut Cluster) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
         let [transferee, voter, ..] = others[..] else { return };
@@ -76,26 +78,29 @@ impl Nemesis {
         self.degrade_links(cluster, vec![(transferee, leader), (transferee, voter)], late, duration_ns);
         let slow = Link { latency_ns: self.random.random_range(LATE_NS.0..=LATE_NS.1), ..cluster.plan.link };
         self.degrade_links(cluster, vec![(leader, voter), (voter, leader)], slow, duration_ns);
-        // The delayed messages drain before the next transfer, which needs a recent acknowledgement.
+        // Let the delayed messages arrive before the next transfer starts, because a transfer needs a
+        // recent acknowledgement.
         self.next_ns += duration_ns + late_ns;
     }
 
-    /// Isolates one voter, so that it soon campaigns. The second step, scheduled here, reconnects it to
-    /// another voter and crashes that one. Cutting only its link to the leader would not do, because the
-    /// other voter would relay.
+    /// Isolates one voter, so that it soon campaigns. The second step (`crash_voter`), which is scheduled
+    /// here, reconnects the candidate to another voter and crashes that other voter. Cutting only the
+    /// candidate's link to the leader would not isolate it, because the other voter would relay their
+    /// messages.
     pub(super) fn cut_one_voter_off(&mut self, cluster: &mut Cluster, power_lost: bool) {
         let Some(Roles { leader, others }) = self.roles(cluster) else { return };
         let [candidate, voter, ..] = others[..] else { return };
         let [_, election_min, election_max] = cluster.plan.timing_ms;
-        // Cut the power early, while clients still write. Later they are all blocked on the partitioned
-        // voter.
+        // If the second step cuts the power, it must come early, while clients still write. Later they are
+        // all blocked on the partitioned voter.
         let earliest_ms = if power_lost { 0 } else { election_max };
         let campaign_ns = (earliest_ms + self.random.random_range(0..=election_min)) * MS;
         let links = links_of(&[leader, voter], candidate);
         self.degrade_links(cluster, links, Link { cut: true, ..cluster.plan.link }, campaign_ns);
         self.schedule(cluster, campaign_ns, Undo::CrashVoter { leader, voter, power_lost });
         if !power_lost {
-            // A second isolated voter would end the leader's lease before the crash.
+            // Postpone the next fault. It would isolate a second voter, which would end the leader's lease
+            // before the crash.
             self.next_ns = cluster.now_ns + campaign_ns + 3 * election_max * MS;
         }
     }

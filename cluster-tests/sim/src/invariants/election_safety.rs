@@ -1,9 +1,10 @@
-//! Election safety: "at most one leader can be elected in a given term" (Ongaro and Ousterhout, "In Search of
-//! an Understandable Consensus Algorithm", 2014, figure 3).
+//! Election safety: "at most one leader can be elected in a given term" (Ongaro and Ousterhout, "In Search
+//! of an Understandable Consensus Algorithm", 2014, figure 3).
 //!
-//! Quorate orders the votes of one term by node, so the unique thing is a leadership: a term and a node. No
-//! node leads under another node's vote, and a restarted process must not resume its earlier leadership,
-//! because it may have forgotten what was committed under it.
+//! Quorate orders the votes of one term by node, so a term alone does not identify a leader. The check
+//! therefore applies to a *leadership*: a term and a node. No node may lead under a vote for another node.
+//! A restarted process must not resume its earlier leadership, because it may have forgotten what was
+//! committed under it.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! Joint consensus: every quorum of one configuration intersects every quorum of the next (Ongaro and
-//! Ousterhout 2014, section 6).
+//! The invariant of joint consensus: every quorum of one configuration intersects every quorum of the next
+//! (Ongaro and Ousterhout 2014, section 6).
 //!
-//! This is checked at leaders. Every change is observed there, because it must reach the disk before the next
-//! one starts.
+//! This is checked at leaders. The simulator observes every change of a leader's configuration, because
+//! each change must reach the disk before the next one starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -19,8 +19,9 @@ impl Invariant for LeaderAppendOnly {
     }
 
     fn observe(&mut self, replica: &Replica) -> InvariantResult {
-        // A replica's reported role may be older than its log, but it stores the vote for a new leader before
-        // accepting that leader's entries.
+        // A replica may still report itself as leader when its log already has entries of a new leader. It
+        // stores the vote for that leader before accepting the entries, so the stored vote shows whether it
+        // still leads.
         let leads = replica.leads && replica.stored_vote == Some(replica.vote);
         let (true, Some(last)) = (leads, replica.last) else { return Ok(()) };
         let before = self.last.insert((replica.group, replica.vote.0), last);

@@ -1,4 +1,8 @@
-//! It suffices to check that an entry always has the same predecessor, in every log and at all times.
+//! Log matching: if two logs contain an entry with the same id, they are identical in all entries up to
+//! that one (Ongaro and Ousterhout 2014, figure 3).
+//!
+//! By induction, it suffices to check that an entry always has the same predecessor, in every log and at
+//! all times.
 
 use std::collections::BTreeMap;
 

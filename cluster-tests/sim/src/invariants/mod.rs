@@ -1,8 +1,8 @@
-//! Safety invariants that must hold throughout a simulation. Each cites its source.
+//! Safety invariants that must hold throughout a simulation. The module of each cites its source.
 //!
-//! After each tick, every replica that changed is inspected ([`Replica`]), and each invariant retains only
-//! the state it needs. The invariants observe real nodes from outside, so they do not rely on a node's own
-//! checks.
+//! After each tick (one simulated millisecond), every replica that changed is inspected ([`Replica`]), and
+//! each invariant retains only the state it needs. The invariants observe real nodes from outside, so they
+//! do not rely on a node's own checks.
 
 mod election_safety;
 mod joint_consensus;

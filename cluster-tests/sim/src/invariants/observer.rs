@@ -13,7 +13,8 @@ use crate::invariants::Invariants;
 use crate::outcome::Violation;
 use crate::plan::{DurabilityMode, Plan};
 
-/// Entries of a log that are compared at once, backwards, until a known one is found.
+/// To find where a log differs from its last observation, the search goes backwards by this many entries at
+/// a time, until it finds a known entry.
 const STRIDE: u64 = 64;
 /// The number of entry ids remembered per log.
 const IDS_MAX: usize = 4096;
@@ -93,7 +94,8 @@ impl ReplicaObserver {
         replica.closings = known.closings;
 
         let previous = known.previous.as_ref();
-        // The digest is expensive, so compute it only when the applied entry changes.
+        // The digest (a hash of the replica's whole state) is expensive, so compute it only when the
+        // applied entry changes.
         let moved = previous.is_none_or(|previous| previous.applied != replica.applied);
         if let Some(previous) = previous.filter(|_| !moved) {
             (replica.digest, replica.slots) = (previous.digest, previous.slots.clone());

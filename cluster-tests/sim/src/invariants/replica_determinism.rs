@@ -8,7 +8,8 @@ use anyhow::anyhow;
 
 use super::{Invariant, InvariantResult, LogId, Replica};
 
-/// The number of digests remembered per group, more than the lag between replicas that matters here.
+/// The number of digests (hashes of a replica's state) remembered per group. It exceeds the lag between
+/// replicas that matters here.
 const DIGESTS_MAX: usize = 4096;
 
 #[derive(Default)]

@@ -8,14 +8,14 @@ use quorate_state::map::SlotSet;
 
 use super::{Invariant, InvariantResult, Replica};
 
-/// Group 0.
+/// The group that stores the cluster metadata.
 const META_GROUP: u32 = 0;
 
 #[derive(Default)]
 pub(super) struct SlotOwner {
     /// Each group's slots at the newest applied index observed.
     owned: BTreeMap<u32, (u64, SlotSet)>,
-    /// Whether that has changed since the owners were compared.
+    /// Whether `owned` has changed since the owners were last compared.
     has_changed: bool,
 }
 

@@ -1,6 +1,6 @@
-//! State machine safety: "if a server has applied a log entry at a given index to its state machine, no other
-//! server will ever apply a different log entry for the same index" (Ongaro and Ousterhout 2014, figure 3);
-//! and the same of what a server knows to be committed.
+//! State machine safety: "if a server has applied a log entry at a given index to its state machine, no
+//! other server will ever apply a different log entry for the same index" (Ongaro and Ousterhout 2014,
+//! figure 3). The same is checked for the entries that a server knows to be committed.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Group time and versions never decrease along the log, and are equal on all replicas at the same entry
-//! (`docs/design/invariants.md`, invariants 6 and 7). The rule `max(old, stamped)` is TigerBeetle's
-//! (`src/vsr/clock.zig`).
+//! A group's replicated clock (group time) and its version counter never decrease along the log, and are
+//! equal on all replicas at the same entry (`docs/design/invariants.md`, invariants 6 and 7). Applying an
+//! entry sets group time to `max(old, stamped)`, the later of the old time and the entry's timestamp, as in
+//! TigerBeetle (`src/vsr/clock.zig`).
 
 use std::collections::BTreeMap;
 

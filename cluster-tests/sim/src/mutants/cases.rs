@@ -1,7 +1,8 @@
-//! The mutation test cases: a seed limit and a simulation profile for each mutant.
+//! The cases of the mutation test. For each mutant (a deliberately seeded bug), a case names a simulation
+//! profile, and the number of seeds within which the simulator must detect the bug.
 //!
-//! The limits are a few times the measured values, because another build derives different schedules from the
-//! same seeds.
+//! The limits are a few times the measured values, because another build derives different schedules from
+//! the same seeds.
 
 use quorate_primitives::mutants::Mutant;
 

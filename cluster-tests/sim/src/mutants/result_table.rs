@@ -1,4 +1,5 @@
-//! The mutation test's result table: what caught each mutant, and after how many seeds.
+//! The mutation test's result table: which check caught each mutant (a deliberately seeded bug), and after
+//! how many seeds. A *control* row shows the result for the unmodified code.
 
 use std::fmt;
 
@@ -21,8 +22,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// Whether the result is as required. A stuck simulation catches no mutant, because a starved one looks
-    /// the same.
+    /// Whether the result is as required. A stuck simulation does not count as catching a mutant, because
+    /// one that merely gets no CPU time looks the same.
     pub fn passed(&self) -> bool {
         let is_caught = self.search.caught.as_ref().is_some_and(|(_, kind)| kind != "stuck");
         match self.seed_limit {

@@ -54,7 +54,8 @@ pub fn run_in_subprocess(
 
 /// Runs `command` and returns its standard output, or kills it after `timeout` and returns `None`.
 fn output_within(command: &mut Command, timeout: Duration) -> io::Result<Option<String>> {
-    // A violation can list more operations than a pipe holds, which would block the subprocess.
+    // Collect the output in a file. A violation can list more operations than a pipe holds, which would
+    // block the subprocess.
     let mut output = tempfile::tempfile()?;
     let mut child = command.stdin(Stdio::null()).stdout(output.try_clone()?).spawn()?;
     let started = Instant::now();

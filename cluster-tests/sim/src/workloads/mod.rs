@@ -1,7 +1,8 @@
-//! The workloads: the requests that clients send, and the checks of their results.
+//! The simulator's workloads: the requests that clients send, and the checks of their results.
 //!
-//! A workload implements [`Workload`] and has a line in [`all`]. Only the [`redis`] clients are driven by the
-//! runner instead, because they run and check whole test rounds before the first fault.
+//! A workload implements [`Workload`] and has a line in [`all`]. Only the [`redis`] clients are driven by
+//! the runner instead, because they run and check several complete series of requests before the first
+//! fault.
 
 mod eviction;
 mod final_read;

@@ -55,11 +55,12 @@ struct Namespace {
     databases: &'static [u16],
     deletions: usize,
     phase: Phase,
-    /// There is only one at a time, so an earlier attempt cannot undo a later change.
+    /// The pending request for the change. There is only one at a time, so an earlier attempt cannot undo a
+    /// later change.
     change: Option<oneshot::Receiver<StatusCode>>,
     next_ns: u64,
     next_key: u64,
-    /// The keys that were acknowledged in this stable phase, and in the one before.
+    /// The keys that were acknowledged in this stable phase. `deleted` has those of the phase before.
     kept: Vec<u64>,
     deleted: Vec<u64>,
     /// The keys that the final check has yet to find.

@@ -1,5 +1,6 @@
-//! A workload for the features that protect an origin database: read-through with fill leases; invalidation
-//! by delete, tag or prefix; workers under a fenced lock; and retries with idempotency keys.
+//! A workload for the features that protect an origin database, from which missing keys are fetched:
+//! read-through with fill leases (the exclusive right to fetch one key); invalidation by delete, tag or
+//! prefix; workers under a lock with fencing tokens; and retries with idempotency keys.
 //!
 //! It checks that:
 //! - a read that starts after an invalidation never returns an older origin value;
@@ -53,7 +54,7 @@ const FINAL_READ_TIMEOUT_NS: u64 = 60 * SECOND;
 struct External {
     /// The origin database's value for each key.
     values: [u64; FETCHED.len()],
-    /// The origin's value at each key's last invalidation.
+    /// The origin's value at each key's last invalidation. No later read may return a smaller one.
     floors: [u64; FETCHED.len()],
     /// Whether each increment request was acknowledged.
     acknowledged: Vec<bool>,

@@ -1,5 +1,6 @@
-//! Simulates `semi-sync` and `async` namespaces, with a client that measures which acknowledged writes they
-//! lose.
+//! Simulates `semi-sync` and `async` namespaces, which may lose their most recent acknowledged writes in a
+//! fault. A client measures which writes are lost, and the final check compares that with the documented
+//! limit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -1,9 +1,14 @@
-//! Checks the results of idempotent requests against each other and against the final state:
-//! - A request takes effect at most once, and a transaction as a whole.
-//! - All its stored results are equal, and only a refusal of one copy is not stored.
-//! - A stored refusal is never applied. A stored success is, with the versions that it names.
-//! - The writes of a batch to one key keep their order, and fenced writes that of their tokens.
-//! - A request owns a lock only with the token in its stored result.
+//! The checks of the idempotency workload. It sends several copies of each request, all with the same
+//! idempotency key, and the cluster stores one result for that key. The checks compare the results of the
+//! copies with each other and with the final state:
+//! - A request takes effect at most once, and a transaction takes effect as a whole.
+//! - All stored results of a request are equal. A result may be unstored only if it refuses just that one
+//!   copy.
+//! - A request whose stored result is a refusal is never applied. One whose stored result is a success is
+//!   applied, with the versions that the result names.
+//! - The writes of a batch to one key keep their order, and writes under a lock keep the order of their
+//!   fencing tokens.
+//! - A request owns a lock only with the fencing token in its stored result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -73,7 +78,8 @@ impl FinalState {
         }
     }
 
-    /// Returns where the mark of an append ends in its log, if it is there once.
+    /// Returns where the unique text of an append ends in its key's value, if that text is there exactly
+    /// once.
     fn position_of(&self, command: &Command) -> Option<u64> {
         let Effect::Once { len, .. } = self.effect_of(command) else { return None };
         Some(len)
@@ -82,9 +88,9 @@ impl FinalState {
 
 /// Checks all requests. Returns a description of the first violation.
 pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(), String> {
-    // A group that resumes from an outage with a wall clock that is ahead loses its records early. It then
-    // cannot distinguish the retry of a request without a stated time from a new request. That is a
-    // documented limitation.
+    // A group that resumes from an outage with a wall clock that is ahead loses its idempotency records
+    // early. If a request does not state until when it is valid, the group then cannot distinguish its
+    // retry from a new request. That is a documented limitation, so such requests are skipped.
     let mut earliest_ms = state.latest_ms;
     for write in requests.iter().flat_map(|request| &request.writes) {
         earliest_ms = write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms));
@@ -204,7 +210,8 @@ fn check_batch_order(request: &Request, write: &Write, state: &FinalState) -> Re
     Ok(())
 }
 
-/// Checks that the tokens of the writes in the fenced log never decrease.
+/// Checks that the fencing tokens of the writes under the lock never decrease, in the order in which their
+/// appends took effect.
 fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String> {
     let log = fenced_log();
     let mut tokens = BTreeMap::new();
@@ -224,8 +231,8 @@ fn check_fences(requests: &[&Request], state: &FinalState) -> Result<(), String>
     Err(format!("a write with a stale fencing token was applied: {:?}", tokens.values()))
 }
 
-/// Checks the owners that the refused acquisitions have seen. A late copy that took the lock would show
-/// there.
+/// Checks the lock owners that refused acquisitions have reported. If a late copy of a request had taken
+/// the lock again, they would show a token that its owner never received.
 fn check_lock_owners(requests: &[&Request]) -> Result<(), String> {
     for request in requests {
         let first = request.writes[0].results.lock().stored.first().cloned();

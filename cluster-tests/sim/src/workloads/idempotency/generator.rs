@@ -1,8 +1,10 @@
-//! Generates idempotent requests whose effects the final state reveals.
+//! Generates idempotent requests whose effects the final state reveals. The workload sends several copies
+//! of each.
 //!
 //! An increment has a counter of its own, which shows how often it was applied and which version it got. An
-//! append adds a unique mark to a log that requests share, which shows their order. Flags are set if they are
-//! absent and are deleted again, so that a condition that has failed for one copy holds for a later one.
+//! append adds a unique mark to a *log*, a string that requests share, which shows their order. *Flags* are
+//! keys that are set if they are absent and are deleted again, so that a condition that has failed for one
+//! copy holds for a later one.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,11 +22,12 @@ use rand::seq::SliceRandom;
 use super::request::{Kind, Request, Write};
 use crate::client::request::key;
 
-/// The shortest validity of a request that states a time, in ms.
+/// The shortest validity of a request that states until when it is valid, in ms.
 const VALIDITY_MS_MIN: u64 = 100;
-/// The longest validity, in ms. It is short, so that most records expire while the faults last.
+/// The longest validity, in ms. It is short, so that most idempotency records expire while the faults last.
 pub(super) const VALIDITY_MS_MAX: u64 = 2000;
-/// The TTL of the lock, in ms. Many fenced writes arrive later.
+/// The TTL of the lock, in ms. It is so short that many writes with its fencing token arrive after it has
+/// expired.
 const LOCK_TTL_MS: u64 = 500;
 /// The number of logs that unfenced requests append to.
 const LOGS: u32 = 4;
@@ -72,7 +75,8 @@ pub(super) fn request(random: &mut StdRng, earlier: &[Arc<Request>]) -> Request 
     Request { number, kind, writes: writes(commands), fence, validity_ms, valid_until_ms: OnceLock::new() }
 }
 
-/// Returns a request that states a time, and increments a counter in the slot of the key `name`.
+/// Returns a request that states until when it is valid, and increments a counter in the slot of the key
+/// `name`.
 pub(super) fn probe(number: usize, name: &str) -> Request {
     Request {
         number,

@@ -1,8 +1,9 @@
 //! A workload for idempotent writes (`docs/design/idempotency.md`). It sends several delayed copies of each
 //! request to different nodes, and pauses the coordinators of transactions between their steps.
 //!
-//! [`checks`] compares the results of all copies with each other and with the final state. Afterwards every
-//! node must accept new requests that state a time, whatever the wall clocks have done.
+//! [`checks`] compares the results of all copies with each other and with the final state. A request may
+//! state until when it is valid, and groups refuse copies that arrive later. After the faults, every node
+//! must accept new requests of that kind, whatever the wall clocks have done.
 
 mod checks;
 mod generator;
@@ -34,7 +35,8 @@ use crate::world::seed::Seed;
 const REQUEST_INTERVAL_NS_MAX: u64 = 80 * MS;
 /// The most copies of one request.
 const COPIES_MAX: u64 = 5;
-/// How long a stalled copy may wait after the end of its validity, in ms.
+/// Some copies stall between their acceptance and their proposal. This is how long such a stall may last
+/// beyond the request's validity, in ms.
 const STALL_MARGIN_MS_MAX: u64 = 1000;
 /// The longest time from the end of one pause of a coordinator until the next may be planned, in ns.
 const PAUSE_INTERVAL_NS_MAX: u64 = 3 * SECOND;
@@ -119,7 +121,8 @@ impl IdempotencyWorkload {
     /// Plans to pause a node at a random step of the transaction that it has just received. The nemesis
     /// pauses nodes too, but seldom at such a moment.
     fn plan_pause(&mut self, cluster: &Cluster, node: u64) {
-        // A pause could hit the majority that must serve while the other faults remain.
+        // Do not pause if the plan checks majority liveness, because the pause could hit the majority that
+        // must serve while the other faults remain.
         let plan = &cluster.plan;
         let may_pause = plan.faults.contains(&Fault::Pause) && !plan.checks_majority_liveness;
         if !may_pause || self.pause.is_some() || cluster.now_ns < self.next_pause_ns {
@@ -178,8 +181,8 @@ impl IdempotencyWorkload {
         Ok(state)
     }
 
-    /// Checks that a node executes a new request on the key `name`, which states a time shortly after the
-    /// node's cluster time.
+    /// Checks that a node executes a new request in the slot of the key `name`. The request is valid until
+    /// shortly after the node's cluster time, which is the replicated clock of the meta group.
     fn check_accepts(&mut self, sim: &mut Simulation, node: u64, name: &str) -> Result<(), Violation> {
         let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS;
         loop {

@@ -1,4 +1,5 @@
-//! An idempotent request: how a copy of it is sent, and the results that its copies have got.
+//! A request of the idempotency workload. Several *copies* of it, which have the same idempotency key, are
+//! sent to different nodes. This file sends a copy, and collects the results that the copies have got.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub(super) enum Kind {
     Single,
     /// One command on several keys, which are usually in several groups.
     Transaction,
-    /// Several commands, each of which has its own record.
+    /// Several commands, each of which has its own idempotency record.
     Batch,
 }
 
@@ -36,9 +37,10 @@ pub(super) struct Request {
     /// The writes. Only a batch has more than one.
     pub(super) writes: Vec<Write>,
     pub(super) fence: Option<Fence>,
-    /// How long the request is valid, in ms, or `None` if it states no time.
+    /// How long the request is valid, in ms, or `None` if it does not state that.
     pub(super) validity_ms: Option<u64>,
-    /// The stated time, in ms. It follows from the cluster time of the first node that runs a copy.
+    /// The end of the validity that all copies state, in ms. The first node that runs a copy computes it
+    /// from its cluster time, which is the replicated clock of the meta group.
     pub(super) valid_until_ms: OnceLock<u64>,
 }
 
@@ -54,9 +56,9 @@ pub(super) struct Write {
 /// The results that the copies of a write have got.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Results {
-    /// The results that were said to be stored.
+    /// The results that the node reported as stored in the idempotency record.
     pub(super) stored: Vec<WriteOk>,
-    /// The replies that were said to describe only their copy.
+    /// The replies that the node reported as not stored. They describe only their own copy.
     pub(super) unstored: Vec<Reply>,
     /// The number of copies that were sent, and are not known to have changed nothing.
     pub(super) possible_executions: usize,
@@ -100,8 +102,8 @@ impl Request {
         self.writes[0].record(self.write_stalled(node, &key, stall_ms).await);
     }
 
-    /// Takes the steps of `Node::write_idempotent` one by one. Computation takes no simulated time, so a
-    /// pause of the process could never fall between them.
+    /// Performs the steps of `Node::write_idempotent` one by one, and sleeps between them. Computation
+    /// takes no simulated time, so a pause of the process could never fall between these steps.
     async fn write_stalled(
         &self,
         node: &ClusterNode,

@@ -1,5 +1,6 @@
-//! The clients whose calls make up the history of a test round (see the parent module), and the client that
-//! keeps the cache full.
+//! The clients of the simulator's Redis workload. In each test *round*, a few connections send a few
+//! pipelines on keys that no other round uses, and their calls make up the round's history. This file also
+//! has the clients that take backups and that keep the cache full.
 
 use std::time::Duration;
 
@@ -125,8 +126,8 @@ pub(super) async fn work(
                 (Command::Lease(key), _) => {
                     generator.leases.extend(fill_token(reply).map(|token| (*key, token)))
                 }
-                // The history leaves out failed calls, so the model would not know what the connection
-                // watches.
+                // End this client. The history leaves out failed calls, so after a failed `WATCH` or `EXEC`
+                // the model would not know which keys the connection watches.
                 (Command::Watch(_) | Command::Exec(_), Value::Error(_)) => return None,
                 _ => {}
             }

@@ -1,6 +1,8 @@
-//! The applications that keep copies of keys, each as the book describes: with `CLIENT TRACKING`, in a near
-//! cache, and from the change feed. Each returns when its connection ends, and is then started again at any
-//! node.
+//! Simulated applications that keep copies of keys, each as the documentation describes: with
+//! `CLIENT TRACKING`, in a near cache, and from the change feed. Once writes stop, every copy must equal
+//! the store. Each application returns when its connection ends, and is then started again at any node.
+//!
+//! A *round* is a test round of the Redis workload: a few pipelines on keys that no other round uses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +41,7 @@ struct Contents {
     values: BTreeMap<String, Value>,
     /// The version of each key, in a copy of the change feed.
     versions: BTreeMap<String, u64>,
-    /// Where that copy resumes.
+    /// The position at which a copy of the change feed resumes.
     cursor: Option<String>,
 }
 

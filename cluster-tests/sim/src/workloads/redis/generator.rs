@@ -1,4 +1,5 @@
-//! Chooses the commands of a connection.
+//! Chooses the random commands of one connection of the simulator's Redis workload. A *round* is a test
+//! round of that workload: a few connections send a few pipelines on keys that no other round uses.
 
 use std::ops::Range;
 
@@ -21,14 +22,15 @@ pub(super) enum Mix {
     /// A few elements that move between lists.
     Queues,
     Everything,
-    /// One connection overwrites all strings without a pause, so each commit meets the clean-up of the
-    /// previous one.
+    /// One connection overwrites all strings without a pause, so each cross-group commit overlaps with the
+    /// clean-up of the previous one.
     Burst,
     /// Connections move the elements that they have pushed from list to list, while others pop from all
     /// lists.
     Relay,
-    /// Connections of one node send scripts at the same moment, on different and overlapping keys. These
-    /// share frames and batches, and the occasional other write makes such a batch conflict.
+    /// Connections of one node send scripts at the same moment, on different and overlapping keys. The node
+    /// forwards such scripts in one message, and they are committed in one batch. The occasional other
+    /// write makes such a batch conflict.
     Scripts,
 }
 

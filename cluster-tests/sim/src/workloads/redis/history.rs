@@ -1,5 +1,6 @@
-//! The history of one test round (see the parent module), and the search for an order in which a single Redis
-//! server would have given the same replies.
+//! The history of one test round, in which a few connections send a few pipelines on keys that no other
+//! round uses. The history is valid if a single Redis server could have given the same replies, so this
+//! file searches for an order of the commands that explains them.
 //!
 //! The search is that of Wing and Gong, with Lowe's memoisation, over all keys of the round at once. The
 //! order must respect real time, and the order in which each connection sent its commands.
@@ -167,9 +168,9 @@ impl State {
 
 /// The states that the search has reached.
 ///
-/// If two states differ only in that one has consumed more calls without a reply, the other state allows
-/// every continuation that it allows. The search must skip such a state, or it would try every subset of
-/// those calls.
+/// Suppose that two states differ only in that the second has consumed more calls without a reply. The
+/// first then allows every continuation that the second allows. The search must skip the second state, or
+/// it would try every subset of those calls.
 struct Visited {
     /// The number of calls with a reply in each sequence. They precede the others.
     replied: Vec<usize>,

@@ -41,7 +41,8 @@ pub(super) fn anomaly(state: &Records, has_crashed: bool) -> Option<String> {
             let connection = publishers.next()?;
             for call in calls {
                 // As documented, the messages of a transaction can be overtaken after their node was
-                // suspected.
+                // suspected to have failed. With faults, each transaction or script therefore counts as a
+                // publisher of its own.
                 let is_ordered = !history.rules.has_faults || call.command.nested().is_empty();
                 let publisher = if is_ordered { connection } else { publishers.next()? };
                 for (message, is_acknowledged) in messages(&call.command, call.reply.as_ref()) {

@@ -1,9 +1,10 @@
 //! The Redis workloads: clients send bytes to the real Redis server of each node.
 //!
-//! They work in *rounds*. In a round, a few connections send a few pipelines each, on six keys that no other
-//! round uses. That keeps the [search for a valid order](history) small, and gives every round a last write,
-//! after which a stale [copy](copies) stays stale. The first rounds have no faults, so no command may fail,
-//! and each is checked at its end. The later ones run beside the nemesis, and are checked after healing.
+//! They work in *rounds*. In a round, a few connections send a few pipelines each, on six keys that no
+//! other round uses. That keeps the [search for a valid order](history) small. It also gives every round a
+//! last write, so that no later write can hide an application's stale [copy](copies) of a key. The first
+//! rounds have no faults, so no command may fail, and each is checked at its end. The later ones run while
+//! faults are injected, and are checked after healing.
 
 mod clients;
 mod command;
@@ -84,8 +85,8 @@ impl Records {
     }
 }
 
-/// The result of a client, which it shares for as long as it runs. There is none if it failed, or its node
-/// crashed.
+/// A running client and its result. The client holds a second reference for as long as it runs. There is no
+/// result if it failed, or its node crashed.
 #[derive(Default)]
 struct Task<T>(Arc<Mutex<Option<T>>>);
 
@@ -217,7 +218,8 @@ impl RedisWorkload {
         self.next_round_ns = cluster.now_ns + ROUND_NS;
         clients.retain(|client| !client.has_ended());
 
-        // Only the scripts of one node share a frame, so these connections all choose the same node.
+        // Only the scripts of one node are forwarded in the same message, so these connections all choose
+        // the same node.
         let common_seed = (mix == Mix::Scripts).then(|| random.random());
         for number in 0..mix.connections() {
             let generator = Generator::new(StdRng::from_rng(random), mix, format!("r{round}c{number}"));
@@ -292,7 +294,8 @@ impl RedisWorkload {
     fn check(&mut self, sim: &mut Simulation) -> Result<(), Violation> {
         let caught_up = self.await_copies(sim);
         let mut state = self.shared.lock();
-        // An invalid history is the better description of a bug that causes both.
+        // If a bug causes both an invalid history and a stale copy, report the history, which describes it
+        // better.
         state.rounds[state.unchecked()].iter().try_for_each(History::check)?;
         state.checked = state.rounds.len();
         caught_up

@@ -1,5 +1,8 @@
-//! The sequential specification of the Redis workloads: one Redis server, with fill leases and tags as the
-//! book describes them. It shares no code with the product.
+//! The model against which the Redis workloads' histories are checked: one sequential Redis server, with
+//! Quorate's tags and fill leases (the exclusive right to fetch a missing key) as the documentation
+//! describes them. It shares no code with the product.
+//!
+//! The model has the keys of one test *round*: a few pipelines on keys that no other round uses.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -28,7 +28,8 @@ const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 300..=4000;
 const BACK_OFF_NS: u64 = 50 * MS;
 /// Longest pause of a client with large values, ns. Their lists are never deleted, so they must grow slowly.
 const LARGE_VALUE_PAUSE_NS: u64 = 200 * MS;
-/// The longest time after which the sender of a delegated transaction queries its outcome, in ms.
+/// A delegated transaction is committed on behalf of a sender, as for a forwarded script. This is the
+/// longest time after which that sender queries its outcome, in ms.
 const RECOVERY_DELAY_MS_MAX: u64 = 12;
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
@@ -59,7 +60,8 @@ struct Pending {
 pub(super) struct TxnClient {
     pub(super) id: u64,
     random: StdRng,
-    /// Chooses which conditional transactions use latches.
+    /// Chooses which conditional transactions first latch their keys, which makes other writes to those
+    /// keys wait.
     latching: StdRng,
     /// Chooses which requests are pipelines.
     pipelining: StdRng,

@@ -29,7 +29,8 @@ pub(crate) fn check_contention(sim: &mut Simulation) -> Result<(), Violation> {
         return Ok(());
     }
     contend(sim, false)?;
-    // Transactions with conditions do not share a commit round, so they compete for the locks.
+    // Transactions without conditions are merged into one commit round, but those with conditions are
+    // committed separately, so they compete for the locks.
     contend(sim, true)
 }
 
@@ -51,7 +52,8 @@ fn contend(sim: &mut Simulation, has_conditions: bool) -> Result<(), Violation> 
     }
     sim.pass(WARM_UP_NS)?;
 
-    // Only a read of several keys must wait for the transactions that begin after it.
+    // Read two keys, because only a read of several keys must wait for the transactions that begin after
+    // it.
     let reads = [names[0].clone(), format!("{}-idle", names[0])];
     let reads = reads.iter().map(|name| read(name, &Input::Get(Consistency::Linearizable))).collect();
     let read_results = results.clone();

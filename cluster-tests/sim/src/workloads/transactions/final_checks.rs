@@ -1,5 +1,6 @@
-//! Checks that after healing, no list stays locked by a transaction, large values can be read and written,
-//! and none stays staged.
+//! The final checks of the transaction workload. After healing, no list may stay locked by a transaction,
+//! and large values must be readable and writable. No chunks of an interrupted large write may remain in a
+//! group (*staged*).
 
 use std::time::Duration;
 

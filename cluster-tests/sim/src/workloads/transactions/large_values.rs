@@ -102,7 +102,8 @@ async fn write(
     }
 }
 
-/// Nothing else writes the two new keys, so this returns the list as it was when it was copied.
+/// Copies the list, renames the copy and reads it. Nothing else writes the two new keys, so this returns
+/// the list as it was when it was copied.
 async fn read_copy(
     node: &ClusterNode,
     list: &str,

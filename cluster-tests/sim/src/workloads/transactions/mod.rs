@@ -139,7 +139,8 @@ fn record_transaction(
 ) {
     let description = format!("{transaction} {error}");
     let appends = transaction.operations.iter().any(|operation| matches!(operation, MicroOp::Append { .. }));
-    // A transfer that makes progress may outlast its client's timeout, even without a fault.
+    // Clients with large values are exempt from the failover check: a transfer of chunks that makes
+    // progress may outlast its client's timeout, even without a fault.
     if appends && transaction.client < FIRST_LARGE_VALUE_CLIENT {
         cluster.failover.requests.push(ClientRequest {
             is_write: true,

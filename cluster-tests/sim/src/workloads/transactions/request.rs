@@ -39,13 +39,13 @@ pub(super) enum TxnCall {
     ConsistentRead(Vec<String>, Consistency),
     /// Executes operations as one transaction if the watched lists are unchanged.
     Commit(Vec<SeenList>, Vec<ListOperation>),
-    /// Like `Commit`, but latches the watched lists first. If the flag is set, it then reads them again, as a
-    /// script does after a conflict.
+    /// Like `Commit`, but first latches the watched lists, which makes other writes to them wait. If the
+    /// flag is set, it then reads them again, as a script does after a conflict.
     Latched(Vec<SeenList>, Vec<ListOperation>, bool),
     /// Like `Commit` without watched lists, but reads each list from a copy that a multi-key command makes.
     Copied(Vec<ListOperation>),
-    /// Commits operations for a sender that stops waiting after this time and recovers the outcome, as for a
-    /// forwarded script.
+    /// Commits operations on behalf of a sender, as for a forwarded script. The sender stops waiting after
+    /// this time, and queries the group for the outcome.
     Delegated(Vec<ListOperation>, Duration),
     /// Executes one operation through the single-key API, using the Redis protocol's fast path if the flag is
     /// set.

@@ -52,7 +52,8 @@ impl Default for Link {
 }
 
 impl Link {
-    /// Returns whether the link carries probes but not data. A cluster notices that only when it sends data.
+    /// Returns whether the link passes small messages, such as the nodes' probes, but not data. A cluster
+    /// notices that only when it sends data.
     pub(crate) fn is_narrow(&self) -> bool {
         self.packet_bytes_max.is_some() || self.bytes_per_ms <= NARROW_BYTES_PER_MS
     }

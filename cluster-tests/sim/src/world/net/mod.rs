@@ -175,8 +175,9 @@ impl SimNetwork {
         }
     }
 
-    /// Gives links between the first machines a further latency, which outlasts faults: either `max_ns` to
-    /// one link, so that several writes fit into its delay, or up to a third of that to about half of them.
+    /// Gives the links between the first `machines` machines an extra latency, which remains when faults
+    /// are healed. Either one link gets `max_ns`, so that several writes fit into its delay, or about half
+    /// of the links get up to a third of that.
     pub fn add_distances(&self, machines: u64, max_ns: u64, random: &mut StdRng) {
         let distances_ns = &mut self.lock().links.distances_ns;
         if random.random_bool(0.5) {

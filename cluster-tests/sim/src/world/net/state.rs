@@ -12,8 +12,8 @@ use super::link::{Link, Links, retransmit_ns};
 use super::pipe::{Pipe, Segment};
 use crate::world::trace::Trace;
 
-/// An end of a connection: 0 connected, 1 accepted. Each end writes to the pipe with its index and reads from
-/// the other.
+/// An end of a connection: 0 is the end that connected, and 1 the end that accepted. Each end writes to the
+/// pipe with its index and reads from the other.
 pub(super) type Side = usize;
 
 /// One attempt to connect.
@@ -24,7 +24,8 @@ pub(super) struct Attempt {
     /// When the handshake completes, if packets get through at that time.
     pub(super) at_ns: u64,
     pub(super) waker: Option<Waker>,
-    /// `Some(None)`: refused.
+    /// `None` while the attempt is pending. Then the number of the connection, or `Some(None)` if it was
+    /// refused.
     pub(super) result: Option<Option<u64>>,
 }
 

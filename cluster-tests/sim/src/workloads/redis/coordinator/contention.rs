@@ -1,5 +1,6 @@
 //! Measures the cost of cross-group writes in a healthy cluster, and their effect on other requests for the
-//! same keys.
+//! same keys. One node, the coordinator, commits the unconditional writes of many clients in one
+//! transaction, called a *commit round*.
 
 use std::time::Duration;
 
@@ -20,8 +21,9 @@ const KEYS_PER_REQUEST: usize = 10;
 const MANY_CLIENTS: u64 = 768;
 /// A request counts as starved after this time, in which dozens of commit rounds complete.
 const STARVED_AFTER: Duration = Duration::from_millis(500);
-/// The duration of a slow disk sync, in ns. With such syncs, a commit round locks its keys for longer than a
-/// precheck usually tolerates.
+/// The duration of a slow disk sync, in ns. After an abort, the coordinator *prechecks* its commit rounds:
+/// it leaves out the requests that the leaders would refuse or delay. With such syncs, a commit round locks
+/// its keys for longer than a precheck usually tolerates.
 const SLOW_SYNC_NS: u64 = 80 * MS;
 
 /// What a load has achieved, and what that took.
@@ -123,8 +125,8 @@ pub(super) fn full_namespace(bench: &mut Bench) -> Result {
     precheck_slow_rounds(bench, [select(), mset(&bench.key_per_group("refused"))].concat())
 }
 
-/// Regression test: the precheck mistook the locks of a slow previous commit round for lasting ones, and so
-/// never ended.
+/// Regression test: the precheck mistook the locks of a slow previous commit round for lasting ones, so
+/// that prechecking never ended.
 fn precheck_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     for node in bench.nodes() {
         bench.machine(node).sync_ns = (SLOW_SYNC_NS, SLOW_SYNC_NS);

@@ -1,4 +1,5 @@
-//! The clients of the scenarios, and their requests. A request is a list of commands that are sent at once.
+//! The clients of the scenarios that measure cross-group writes, and their requests. A request is a list of
+//! Redis commands that are sent at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use crate::workloads::redis::command::words;
 use crate::workloads::redis::connection::{Connection, encode};
 use crate::world::clock::MS;
 
-/// The starts of busy clients are spread over this time, in ns. Otherwise all of them would share one commit
-/// round, and leave a gap after it.
+/// The starts of busy clients are spread over this time, in ns. Otherwise the coordinator would commit all
+/// their requests in one batch (a commit round), and be idle after it.
 const START_SPREAD_NS: u64 = 12 * MS;
 /// A script that increments its first and its last key. It has no spaces, because spaces separate the
 /// arguments of a command.

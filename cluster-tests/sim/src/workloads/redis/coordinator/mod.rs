@@ -65,7 +65,8 @@ struct Bench<'a> {
     unmet: Vec<String>,
 }
 
-/// The prepares that the running nodes have sent.
+/// The prepare requests (the first phase of a cross-group commit) that the running nodes have sent, by the
+/// outcome of their transaction.
 #[derive(Debug, Default, Clone, Copy)]
 struct Prepares {
     committed: u64,

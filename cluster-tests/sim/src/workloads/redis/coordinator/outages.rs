@@ -1,4 +1,5 @@
-//! Scenarios in which the coordinator or a participant fails during a commit round.
+//! Scenarios in which the coordinator of cross-group writes or a participating group fails during a *commit
+//! round*: the transaction in which the coordinator commits the unconditional writes of many clients.
 
 use quorate_node::metadata::META_GROUP;
 use quorate_primitives::GroupId;
@@ -32,7 +33,8 @@ fn read_counters(bench: &mut Bench, node: u64, counters: &[String]) -> Result<Ve
 
 pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
-    // A client crashes with its node, after which the check would not know how many increments to expect.
+    // Start no clients at the coordinator. A client crashes with its node, after which the check would not
+    // know how many increments to expect.
     let mut others = bench.nodes();
     others.retain(|&node| node != coordinator);
     let counters = bench.key_per_group("counter");
@@ -76,7 +78,8 @@ pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
 }
 
 /// Regression test: commit rounds lost their place in the queues of busy keys twice before they committed.
-/// After the crash, the other nodes also left the interim coordinator while its commit round was waiting.
+/// After the crash, the other nodes also stopped using the temporary coordinator while its commit round was
+/// waiting.
 pub(super) fn contended_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
     let mut others = bench.nodes();

@@ -1,4 +1,7 @@
-//! Checks that commit rounds return to their usual rate once the cause of a disturbance has ended.
+//! Checks that cross-group writes return to their usual rate once the cause of a disturbance has ended. One
+//! node, the coordinator, commits the unconditional writes of many clients in one transaction, called a
+//! *commit round*. The disturbances are slow scripts on a key that every commit round needs, and a change
+//! or pause of the coordinator.
 
 use std::time::Duration;
 
@@ -12,7 +15,8 @@ use crate::client::request::key;
 use crate::cluster::redis_server::Server;
 use crate::world::clock::{MS, SECOND};
 
-/// The time between two requests of a client, in ns. A transaction for each request could not keep up.
+/// The time between two requests of a client, in ns. At this rate, the coordinator could not keep up if it
+/// used a separate transaction for each request.
 const INTERVAL_NS: u64 = 200 * MS;
 /// A request is on time if it has its replies this long after it was due, in ns.
 const ON_TIME_NS: u64 = 60 * MS;
@@ -60,8 +64,8 @@ fn await_offered_rate(bench: &mut Bench, load: &Load, cause: &str) -> Result {
     }
 }
 
-/// Latches the hot key for `duration`. The latch imitates a slow script, because computation takes no
-/// simulated time.
+/// Latches the hot key for `duration`: claims it at its leader, so that other writes wait. The latch
+/// imitates a slow script, because computation takes no simulated time.
 async fn hold_hot_key(server: &Server, duration: Duration) -> anyhow::Result<()> {
     let _latches = server.node.latch(&[key(HOT_KEY)], Instant::now() + REQUEST_TIMEOUT).await?;
     sleep(duration).await;
