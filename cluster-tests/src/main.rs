@@ -64,8 +64,8 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout();
     let passed = match Arguments::parse() {
         Arguments::Verify(verify) => {
-            // The preparation may restart this program in a namespace without a network, which Cargo may
-            // need.
+            // Build the server first. The preparation may restart this program in a namespace without a
+            // network, which Cargo may need for the build.
             provide_server()?;
             until_interrupted(verify.prepare().run(&mut out))?
         }

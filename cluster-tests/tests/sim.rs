@@ -229,8 +229,8 @@ fn removal_beside_a_stuck_voter_does_not_stop_writes() {
     assert_valid(Profile::StuckVoter, 0..short_or_full(1, 12));
 }
 
-/// Regression test: 17 kB of access frequencies a second blocked the requests on a link of 5 kB/s to a
-/// leader.
+/// Regression test: reports of access frequencies, at 17 kB/s, blocked the requests on a link of 5 kB/s to
+/// a leader.
 #[test]
 #[ignore = "long: simulates five nodes for 38 s"]
 fn background_traffic_does_not_block_requests_on_a_narrow_link() {

@@ -1,7 +1,7 @@
 //! `cargo verify` runs `cluster-tests verify`.
 //!
 //! It is a test target because Cargo then selects the same features as for `cargo test --workspace`, and
-//! reuses everything that this has built, including the server. `cargo run` would compile it all again.
+//! reuses everything from that build, including the server. `cargo run` would compile it all again.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;

@@ -43,7 +43,8 @@ impl Pipe {
     }
 }
 
-/// Returns the command for a node with one thread, which a single blocked write would stop.
+/// Returns the command for a node with one thread, so that a single blocked write to its output would stop
+/// the whole node.
 fn serve_command(http: SocketAddr) -> anyhow::Result<Command> {
     let mut command = Command::new(binary::quorate()?);
     command.args(["serve", "--threads=1", "--resp=none", "--resp-cluster=none", "--peer=127.0.0.1:0"]);

@@ -1,6 +1,8 @@
-//! The round trips of a cross-group commit, and that contention only makes it wait.
+//! Tests the number of network round trips of a cross-group commit, and that contention only makes such a
+//! commit wait.
 //!
-//! The simulator counts its log entries, because they depend on how soon the next request arrives.
+//! The number of its log entries is checked in the simulator instead, because it depends on how soon the
+//! next request arrives.
 
 use std::io::{Write, stderr};
 use std::net::SocketAddr;
@@ -28,8 +30,8 @@ const INCREMENT_ARGUMENTS: &str = "for _, key in ipairs(ARGV) do redis.call('INC
 /// The commands that a client sends at once.
 type Request<'a> = Vec<Vec<&'a str>>;
 
-/// Links are so slow that the time of a request shows how many it has crossed. Each repeats its predecessor's
-/// keys.
+/// The links are so slow that the duration of a request shows its number of round trips. Each request uses
+/// the same keys as its predecessor.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, /dev/net/tun and ip"]
 async fn commit_takes_three_round_trips_and_a_script_four() -> anyhow::Result<()> {
@@ -48,7 +50,8 @@ async fn commit_takes_three_round_trips_and_a_script_four() -> anyhow::Result<()
             ("pipeline", vec![vec!["INCR", a], vec!["GET", b], vec!["SET", c, "1"], vec!["GET", a]], 3),
             ("script", vec![vec!["EVAL", INCREMENT_KEYS, "3", a, b, c]], 4),
         ];
-        // Only node 1 leads the script's first key, so the others cover the longer case.
+        // Send the requests through every node. Only node 1 leads the script's first key, so the other
+        // nodes cover the case with more round trips.
         for (node, address) in cluster.endpoints_for(Protocol::Resp) {
             let mut connection = Connection::connect(address).await?;
             for (name, request, limit) in &workloads {

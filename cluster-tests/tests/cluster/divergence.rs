@@ -1,4 +1,5 @@
-//! A replica keeps its files if its group has lost acknowledged writes, and either history can be recovered.
+//! Tests of divergence, in which a replica has committed entries that the rest of its group has lost. That
+//! replica must keep its files, and an operator can recover either version of the data.
 
 use std::path::Path;
 
@@ -73,8 +74,8 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
     .await
 }
 
-/// The leader that sends the snapshot was elected long after the lost entries, and its log no longer shows
-/// the difference.
+/// The leader that sends the snapshot was elected long after the entries were lost, and its log no longer
+/// shows where the two replicas differ.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {

@@ -1,4 +1,5 @@
-//! An expired token is deleted when a new user needs its name or its capacity, and never by a wrong clock.
+//! An expired token is deleted when a new user needs its name or the capacity that it occupies. A wrong
+//! clock never causes its deletion.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -53,7 +54,8 @@ async fn creation_at_the_user_limit_deletes_the_token_that_expired_first() -> an
     let dir = quorate_test_dir::tempdir()?;
     let (http, resp) = (ports::free()?, ports::free()?);
 
-    // An ACL file fills all but four places, which is much faster than a request for each user.
+    // An ACL file creates all but four of the permitted number of users, which is much faster than a
+    // request for each user.
     let mut users = String::new();
     for number in 4..USERS_MAX {
         writeln!(users, "user u{number} off")?;
@@ -81,7 +83,7 @@ async fn creation_at_the_user_limit_deletes_the_token_that_expired_first() -> an
         create_expired(http, name, "+get").await?;
     }
 
-    // Neither a change of an existing user nor a refused creation needs a place.
+    // Neither a change of an existing user nor a refused creation needs capacity, so no token is deleted.
     assert_eq!(redis(resp, &["ACL SETUSER u4 +get"]).await?.to_string(), "+OK");
     assert!(redis(resp, &["ACL SETUSER new nonsense"]).await?.to_string().starts_with("-ERR"));
     assert_eq!(expiring(http).await?, ["a", "b", "c", "valid"]);

@@ -44,8 +44,8 @@ async fn await_full_health(node: SocketAddr) -> anyhow::Result<ClusterView> {
     .await
 }
 
-/// `FULL_TESTS` tries every pair for two minutes, which is twice as long as a node trusts its unconfirmed
-/// users.
+/// `FULL_TESTS` stops every pair of nodes for two minutes. That is twice as long as a node trusts its copy
+/// of the users while it cannot confirm that copy with the meta group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn groups_with_a_quorum_serve_clients_behind_a_readiness_check() -> anyhow::Result<()> {

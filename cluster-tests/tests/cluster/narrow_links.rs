@@ -1,7 +1,8 @@
-//! The cluster stays available while links carry its probes but not its data.
+//! The cluster stays available while links are *narrow*: they pass the nodes' small probes, but drop large
+//! packets or have very little bandwidth.
 //!
-//! A client at every node writes a value of 2 kB ten times a second, and reads it back. Each test prints its
-//! errors and its longest pause.
+//! A client at every node writes a value of 2 kB ten times a second, and reads it back. Each test prints
+//! its errors and its longest pause.
 
 use std::io::{Write, stderr};
 use std::net::SocketAddr;
@@ -86,8 +87,8 @@ async fn majority_serves_although_all_links_of_the_leader_lack_bandwidth() -> an
             inject(cluster, links, throttled(bytes_per_s))?;
             assert_serve(cluster, &majority, FAULT_DURATION, &format!("{bytes_per_s} B/s")).await?;
 
-            // These clients wait for each reply. At the higher rates, they may therefore slow down so much
-            // that no echo is overdue, and the leader stays.
+            // These clients wait for each reply. With the higher bandwidths, they may therefore slow down
+            // so much that the nodes never find a link too slow, and the leader stays.
             let successor = admin::group(cluster.http(majority[0])?, 1).await?.summary.leader;
             ensure!(bytes_per_s > 5_000 || successor.is_some_and(|id| id != leader), "{successor:?} leads");
             Ok(())
@@ -113,8 +114,9 @@ async fn two_nodes_serve_although_their_links_to_the_leader_lack_bandwidth() -> 
     .await
 }
 
-/// Gives a wrong MTU to the link between the Sentinel master and the leader of a group of which the master
-/// has no replica. `links` gets these two nodes, and selects the directions.
+/// Gives a wrong MTU to the link between the Sentinel master (the node to which Sentinel clients are
+/// directed) and the leader of a group of which the master has no replica. `links` gets these two nodes,
+/// and selects the directions.
 async fn drop_large_packets(options: Options, links: fn(u64, u64) -> Links) -> anyhow::Result<()> {
     with_groups(6, 2, options, async |cluster| {
         let master =

@@ -14,7 +14,7 @@ use quorate_test_resp::Value;
 use crate::support::{FAILOVER_MAX, redis, resp_address, with_cluster};
 
 const TTL_MS: u64 = 1500;
-/// Longer than the TTL and the checker's tolerance.
+/// The duration of an outage. It is longer than the TTL plus the checker's tolerance.
 const OUTAGE: Duration = Duration::from_millis(2500);
 /// The ways to write and read a value with a TTL. Each has its own outage, because one read expires all due
 /// keys. In a short run, each of the two tests takes half of them.
@@ -65,7 +65,7 @@ async fn keys_expire_while_all_nodes_are_down() -> anyhow::Result<()> {
     .await
 }
 
-/// A write must be acknowledged before its TTL has passed.
+/// The test runs alone, because a write must be acknowledged before its TTL has passed.
 fn options() -> Options {
     Options { groups: Some(1), runs_alone: true, ..Options::default() }
 }
@@ -117,8 +117,8 @@ impl History {
     ) -> anyhow::Result<()> {
         tokio::time::sleep(OUTAGE).await;
         start.iter().try_for_each(|&id| cluster.start(id))?;
-        // A script reads the local replica only if that is ready, and would otherwise hide a bug in its
-        // validation.
+        // Wait until the nodes are ready. A script reads the local replica only if that replica is ready,
+        // and otherwise the test would miss a bug in the validation of such reads.
         cluster.ready().await?;
         let node = resp_address(cluster, reader)?;
         let succeeded = wait::until("a read succeeds", FAILOVER_MAX, async || {

@@ -167,8 +167,8 @@ async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> 
             let info = redis(node, &["INFO persistence"]).await?;
             anyhow::Ok(info.bulk_text().context("INFO has failed")?.contains("loading:1"))
         };
-        // The node samples its availability, and would not notice that it has served for only a moment since
-        // its start.
+        // Let the node serve for a while. It samples its availability, and would not notice if it had
+        // served for only a moment since its start.
         redis(node, &["SET served yes PX 600"]).await?;
         wait::until("the node has served for a while", FAILOVER_MAX, async || {
             redis(node, &["GET served"]).await.ok().filter(|reply| *reply == Value::Null)
@@ -270,7 +270,7 @@ async fn terms(cluster: &Cluster) -> anyhow::Result<Vec<Option<u64>>> {
     Ok(admin::cluster(cluster.http(1)?).await?.groups.iter().map(|group| group.term).collect())
 }
 
-/// Returns the Sentinel master that a node reports.
+/// Returns the Sentinel master that a node reports: the node to which Redis Sentinel clients are directed.
 pub(crate) async fn sentinel_master(cluster: &Cluster, id: u64) -> anyhow::Result<u64> {
     let reply = redis(resp_address(cluster, id)?, &["SENTINEL GET-MASTER-ADDR-BY-NAME quorate"]).await?;
     let Value::Array(parts) = &reply else { anyhow::bail!("no master: {reply:?}") };

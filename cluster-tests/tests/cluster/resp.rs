@@ -35,7 +35,7 @@ async fn registers_are_linearizable_over_the_cluster_port_while_nodes_die() -> a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn transactions_and_scripts_are_strictly_serialisable_while_nodes_die() -> anyhow::Result<()> {
-    // On a small machine, the nodes of the other tests have one thread.
+    // Use four threads. On a small machine, the nodes of the other tests have only one, which hides races.
     with_cluster(3, Options { groups: Some(3), threads: Some(4), ..Options::default() }, async |cluster| {
         let lists = ListClients::start(&cluster.endpoints_for(Protocol::Resp), LIST_CLIENTS, rand::random());
         for id in cluster.ids() {

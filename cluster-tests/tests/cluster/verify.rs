@@ -15,7 +15,8 @@ const UNPRIVILEGED_ID: u32 = 65_534;
 async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
     let _permit = cluster::acquire_all_permits().await?;
     let dir = quorate_test_dir::tempdir()?;
-    // That directory may be in /dev/shm, which containers mount with noexec.
+    // Put the copies of the binaries in /tmp, because `dir` may be in /dev/shm, which containers mount with
+    // noexec.
     let copies = tempfile::tempdir_in("/tmp")?;
     let mut programs = [env!("CARGO_BIN_EXE_cluster-tests").into(), binary::quorate()?];
     let is_root = dir.path().metadata()?.uid() == 0;
@@ -23,8 +24,8 @@ async fn verify(flags: &[&str], status: i32) -> anyhow::Result<String> {
         // The target directory may be in root's home, which other users cannot read.
         for program in &mut programs {
             let copy = copies.path().join(program.file_name().context("the binary has no name")?);
-            // A process that another test forks would inherit our open file, and make it impossible to
-            // execute.
+            // Copy with `install` rather than in this process. A process that another test forks would
+            // inherit our open file, which would make the copy impossible to execute.
             ensure!(Command::new("install").arg(&program).arg(&copy).status()?.success(), "copy a binary");
             *program = copy;
         }
