@@ -1,7 +1,8 @@
 //! The registers of a HyperLogLog, and their encodings.
 //!
 //! Values are strings in Redis's encoding, so they can be moved to and from Redis. See P. Flajolet et al.,
-//! "HyperLogLog" (2007). Estimating the cardinality needs floating point, so readers do it.
+//! "HyperLogLog" (2007). The cardinality is not estimated here. That needs floating-point functions, so the
+//! node that serves a `PFCOUNT` does it outside the replicated state machine.
 
 use std::borrow::Cow;
 
@@ -104,8 +105,9 @@ pub(crate) fn add(value: &[u8], hashes: &[u64]) -> Result<Option<Vec<u8>>, Rejec
     Ok(is_changed.then(|| registers.encode()))
 }
 
-/// Busy keys are dense, and few of their additions change a register, so this neither decodes nor copies the
-/// value until one does.
+/// Like `add`, for a value in the dense encoding. Frequently written keys are dense, and few of their
+/// additions change a register. The value is therefore never decoded, and is copied only if a register
+/// changes.
 fn add_to_dense(value: &[u8], hashes: &[u64]) -> Option<Vec<u8>> {
     let mut value = Cow::Borrowed(value);
     for &hash in hashes {

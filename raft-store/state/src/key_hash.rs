@@ -49,8 +49,8 @@ impl<'a> KeyRef<'a> {
         Key::new(self.namespace, self.user_key).expect("a stored key has a valid length")
     }
 
-    /// Copies the key, which is in `slot`. A long one is stored in `buffer`, which many keys share and which
-    /// must be empty.
+    /// Copies the key, which is in `slot`. A long key is allocated from `buffer`, so that many keys can
+    /// share one allocation. `buffer` must be empty.
     pub(crate) fn to_key_in(self, slot: Slot, buffer: &mut BytesMut) -> Key {
         Key::copy_of(self.namespace, self.user_key, slot, |parts| {
             for part in parts.iter() {
@@ -92,7 +92,8 @@ impl<'a> From<&'a Key> for KeyRef<'a> {
 
 pub(crate) fn hash_of(key: KeyRef<'_>) -> KeyHash {
     let hash = (siphash13(key.namespace.into(), key.user_key) >> 32) as u32;
-    // Tests have few keys, so weaken the hash to provoke hash and tag collisions.
+    // Tests have few keys, so weaken the hash to provoke collisions, both of the whole hash and of the
+    // upper 16 bits that pages store.
     if cfg!(test) { hash & 0xc000_0003 } else { hash }
 }
 

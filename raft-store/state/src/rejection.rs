@@ -45,7 +45,8 @@ pub enum Rejection {
     /// The node that proposed the command retries it.
     #[error("the key is locked by a cross-group transaction")]
     Locked,
-    /// The cross-group transaction was aborted before it could commit.
+    /// The cross-group transaction or slot migration was aborted before it could commit, or a large value
+    /// that the command refers to has not arrived completely.
     #[error("the transaction was aborted")]
     Aborted,
     /// The key holds a value of another type.
@@ -58,7 +59,8 @@ pub enum Rejection {
     /// such as `NOGROUP`.
     #[error("{0}")]
     InvalidState(Cow<'static, str>),
-    /// The group has reached its limit of invalidations or transaction records. Old ones are purged soon.
+    /// The group has reached its limit of invalidations, or of large values that are being transferred. Old
+    /// ones are removed soon.
     #[error("too many invalidations or transaction records are stored; retry later")]
     TooMany,
     /// The idempotency key was already used for a different request.
@@ -70,18 +72,21 @@ pub enum Rejection {
          request fewer elements or use smaller transactions"
     )]
     OverBudget,
-    /// The command or transaction would delay the log of every replica. The node that proposed it executes it
-    /// as a dry run instead, and commits the result.
+    /// The command or transaction would do so much work that it would delay the log on every replica. The
+    /// node that proposed it executes it on a copy of its keys instead (a dry run), and commits the result.
     #[error(
         "the commands could process more than {WORK_BYTES_MAX} bytes of stored data in one step; split the transaction"
     )]
     TooCostly,
-    /// The group refused the whole proposal, because it stores too many replies for the sender, or because
-    /// the proposal is obsolete. A sender that still waits for it sends the commands again.
+    /// The group refused the whole proposal (the commands that a node sent in one attempt). Either the
+    /// group stores too many unacknowledged replies for that node, or the node has already acknowledged the
+    /// proposal or learned that it was not applied. A node that still waits for the replies sends the
+    /// commands again.
     #[error("too many replies are waiting to be acknowledged; retry later")]
     NotAdmitted,
-    /// The leader refused the whole proposal, because the group and the sender disagree about a namespace.
-    /// The sender sends the commands again once the one that lags has caught up.
+    /// The leader refused the whole proposal, because the group and the sending node have different
+    /// versions of a namespace's settings. The node sends the commands again once both have the newer
+    /// version.
     #[error("database {namespace} is being changed; retry")]
     NamespaceMismatch {
         /// The first namespace about which they disagree.
@@ -89,7 +94,7 @@ pub enum Rejection {
         /// The epoch of the namespace's last change, as the group knows it.
         changed_at: u64,
     },
-    /// The lock of a fenced write has expired, or has another fencing token.
+    /// The write requires a distributed lock, but that lock has expired or has another fencing token.
     #[error("fencing token {fence} is stale: the lock has expired or has a new owner")]
     StaleFence {
         /// The fencing token that the write has named.
@@ -108,14 +113,15 @@ pub enum Rejection {
         /// The time after which enough of the user's records have expired, in ms.
         retry_after_ms: u64,
     },
-    /// The request is no longer valid, and has no idempotency record. This copy has changed nothing, but an
-    /// earlier one may have been applied.
+    /// The request's period of validity has ended, and it has no idempotency record. This attempt has
+    /// changed nothing, but an earlier attempt may have been applied.
     #[error(
         "the request's validity has ended, and its idempotency record may have expired; an earlier copy may \
          have been applied"
     )]
     RequestExpired,
-    /// An earlier write of the batch to the same key has no idempotency record.
+    /// An earlier write of the batch to the same key has no idempotency record. This write is not executed,
+    /// because a retry of the batch would otherwise apply the two in the wrong order.
     #[error(
         "not executed, because an earlier write of the batch to this key has no stored result; try again"
     )]

@@ -1,15 +1,16 @@
-//! The budget of a command or transaction: the bytes of its reply, and its work.
+//! The budget of a command or transaction, which limits the bytes of its reply and counts its work.
 //!
 //! A short request can produce a huge reply, such as `SRANDMEMBER key -1000000`. Code that builds a reply
 //! therefore charges each element to a [`ReplyBudget`] before it allocates the element, and stops at the
 //! first error.
 //!
 //! Data that a command generates and stores is charged too: the padding of `SETRANGE`, the value of `COPY`,
-//! the pending entries of `XCLAIM`. A failed command gets no refund, so a transaction cannot repeat the work
-//! up to the limit.
+//! the pending entries of `XCLAIM`. The charges of a failed command are not refunded. Otherwise every
+//! command of a transaction could build a reply up to the limit and then fail.
 //!
-//! Work is what a command does with stored data without returning it, such as the search of `LREM`. A command
-//! cannot stop halfway, so its work is [estimated](crate::command::Command::work_bytes) before it starts.
+//! *Work* is the stored data that a command processes without returning it, in bytes, such as the elements
+//! that `LREM` searches. A command cannot stop halfway, so its work is
+//! [estimated](crate::command::Command::work_bytes) before it starts.
 //!
 //! Charges depend only on the lengths of the data, never on the platform or on a node's settings. Every
 //! replica therefore rejects the same commands.
@@ -31,13 +32,14 @@ pub struct ReplyTooLarge {
 pub struct ReplyBudget {
     limit_bytes: usize,
     used_bytes: usize,
-    /// What a failed charge raises `used_bytes` to, because the command has already done the work for those
-    /// elements.
+    /// Set by `reserve_elements`. If a later charge fails, `used_bytes` is raised to this, because the
+    /// command has already done the work of selecting those elements.
     reserved_bytes: usize,
     limits_work: bool,
     /// The work of the commands before the current one.
     earlier_work_bytes: usize,
-    /// The current command's work, unless it has recorded its work itself.
+    /// The estimate of the current command's work. It counts only if the command does not record its actual
+    /// work in `recorded_work_bytes`.
     estimated_work_bytes: usize,
     recorded_work_bytes: Option<usize>,
 }
@@ -73,7 +75,8 @@ impl ReplyBudget {
         self.recorded_work_bytes = Some(self.recorded_work_bytes.unwrap_or(0).saturating_add(bytes));
     }
 
-    /// Like [`Self::record_work`], for a command with source keys that is about to process `bytes` of them.
+    /// Like [`Self::record_work`], but enforces a limit. A command that combines source keys, such as
+    /// `SUNIONSTORE`, calls this before it processes `bytes` of them.
     ///
     /// # Errors
     /// [`Rejection::TooCostly`] if its work would exceed [`COMMAND_WORK_BYTES_MAX`]. Nothing is counted in
@@ -114,8 +117,9 @@ impl ReplyBudget {
         if bytes == 0 { Ok(()) } else { self.charge(bytes) }
     }
 
-    /// Checks that `count` empty elements would fit, before they are selected. They count as charged if a
-    /// later charge fails.
+    /// Checks that `count` elements would fit even if they were empty. A command calls this before it
+    /// samples the elements, so that it does not do that work for a reply that cannot fit. The elements
+    /// count as charged if a later charge fails.
     ///
     /// # Errors
     /// If they would not fit.

@@ -1,4 +1,8 @@
-//! The requests that import one large value, a [chunk](crate::chunk) at a time.
+//! The body of the HTTP requests that import one large value, a [chunk](crate::chunk) at a time.
+//!
+//! The import tool splits a value with `ImportChunk::split`, and sends one request for each chunk. The
+//! key's group *stages* the chunks, which means that it collects them where clients cannot see them, and
+//! the key is written after the last one.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -8,7 +12,8 @@ use crate::chunk::ValueWriter;
 use crate::command::{Content, TxnId};
 use crate::map::{CopiedKey, copied, put_copied};
 
-/// One chunk of an imported value. It describes its whole transfer, so that any node can accept it.
+/// One chunk of an imported value. Every chunk repeats the ID, the sizes and the key of its transfer, so
+/// that any node can accept it without having seen the earlier chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportChunk {
     /// The random ID of the transfer.
@@ -19,7 +24,8 @@ pub struct ImportChunk {
     pub stored_bytes: u64,
     /// The uncompressed length of a string, or 0 for a collection.
     pub string_bytes: u64,
-    /// The key to write after the last chunk. The value of its entry is ignored.
+    /// The key to write after the last chunk, with its metadata. The value in the key's entry is ignored,
+    /// because the chunks carry the value.
     pub key: CopiedKey,
     /// The chunk of the value.
     pub chunk: Bytes,

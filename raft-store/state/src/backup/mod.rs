@@ -31,8 +31,8 @@ mod tests;
 pub use import_chunk::ImportChunk;
 pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unchanged, count_keys};
 
-/// The magic number and the format version. Builds before 0.1.0 used another magic number, so their versions
-/// cannot be mistaken for these.
+/// The magic number and the format version. Builds before 0.1.0 used another magic number, so their format
+/// versions cannot be mistaken for those of this magic number.
 const MAGIC: &[u8] = b"QBKP\x01";
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
@@ -106,7 +106,7 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
 pub struct BackupReader {
     buffer: BytesMut,
     number: u32,
-    /// The bytes before the buffer.
+    /// The number of bytes of the backup that precede `buffer`, and have already been read.
     offset: u64,
     has_ended: bool,
 }

@@ -1,4 +1,8 @@
-//! Backup pages: compressed sequences of key records.
+//! Backup pages: the frames of a backup that contain the keys, as compressed sequences of records.
+//!
+//! A `PageWriter` produces the pages from one group's map, and a `PageReader` decodes them into records. An
+//! incremental backup lists only the versions of the entries that have not changed. `Unchanged` helps to
+//! find those entries in the full backup.
 //!
 //! A large value is a record with the key and an empty value, followed by one record for each
 //! [chunk](crate::chunk). The chunks continue on the next pages, so that the size of a page does not depend
@@ -50,14 +54,15 @@ pub struct BackupPage {
     pub next: Option<Position>,
 }
 
-/// Writes the pages of one map. It keeps its position in a large value, so each page must be requested once,
-/// in order.
+/// Writes the pages of one map. The writer remembers how much of a large value it has written, so each page
+/// must be requested once, in order.
 #[derive(Debug)]
 pub struct PageWriter {
     chunk_bytes: usize,
-    /// The large values that are not written completely. Each has its key until that is written.
+    /// The large values that are not written completely. The first element of each pair is the value's key,
+    /// which becomes `None` once the key's record is written.
     large: VecDeque<(Option<BackupKey>, ValueWriter)>,
-    /// The position that follows the large values.
+    /// The position in the map at which to continue once the values in `large` are written.
     next: Option<Position>,
 }
 
@@ -67,8 +72,11 @@ impl PageWriter {
         Self { chunk_bytes, large: VecDeque::new(), next: None }
     }
 
-    /// Returns a page of the map's records from position `from`, at most up to the end of slot `last`. For an
-    /// entry whose version is at most `known` for its slot, only the version is stored.
+    /// Returns a page of the map's records from position `from`, at most up to the end of slot `last`.
+    ///
+    /// For an incremental backup, `known` returns the version up to which the full backup has the entries
+    /// of a slot. Of those entries, only the version is stored. `is_hot` returns whether the key at a
+    /// position was read recently.
     pub fn page(
         &mut self,
         map: &TtlMap,
@@ -87,7 +95,8 @@ impl PageWriter {
         BackupPage { records: compress(&records), keys, next }
     }
 
-    /// Appends entries until the page is full or one is large. Returns their number.
+    /// Appends entries until the page is full or a large value is reached, which is queued in `self.large`.
+    /// Returns the number of entries.
     fn put_entries(
         &mut self,
         records: &mut Vec<u8>,
@@ -106,7 +115,8 @@ impl PageWriter {
 
         for (position, entry) in map.view().client_entries(from, last) {
             let is_full = records.len() + size_of::<u64>() * unchanged.len() >= BACKUP_PAGE_BYTES;
-            // The next page could not start between two keys with the same position.
+            // A position is a slot and a key hash, so two keys can share one. The next page could not start
+            // between such keys, so this page ends only where the position changes.
             if (is_full || !self.large.is_empty()) && position != before {
                 self.next = Some(position);
                 break;
@@ -174,8 +184,8 @@ fn put_unchanged(out: &mut Vec<u8>, slot: Slot, versions: &mut Vec<u64>) {
     }
 }
 
-/// Compresses a page's records and prepends their length. The buffer is not shrunk, so that the next page can
-/// reuse it.
+/// Compresses a page's records and prepends their length. The allocation is not shrunk to the compressed
+/// size, so that it can be reused for the next page once it is freed.
 fn compress(records: &[u8]) -> Bytes {
     let mut packed = vec![0; size_of::<u32>() + lz4_flex::block::get_maximum_output_size(records.len())];
     let (head, rest) = packed.split_at_mut(size_of::<u32>());
@@ -208,8 +218,8 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    /// Makes the reader validate large values without keeping them. It returns their keys with empty strings,
-    /// whose length is that of the chunks.
+    /// Makes the reader validate large values without keeping them in memory. The key of such a value is
+    /// then returned with an empty string, and the `len` of its entry is the total size of the chunks.
     pub fn discard_large_values(&mut self) {
         self.discards = true;
     }
@@ -237,7 +247,8 @@ impl PageReader {
         Ok(records)
     }
 
-    /// Returns the key whose value is incomplete. After an error, that value may be the cause.
+    /// Returns the key of the large value whose last chunk has not been read yet. After an error, that
+    /// value may be the cause.
     pub fn incomplete_key(&self) -> Option<&Key> {
         self.large.as_ref().map(|(key, _)| &key.copied.key)
     }
@@ -254,7 +265,8 @@ impl PageReader {
         }
     }
 
-    /// Adds a chunk. Returns its key if it is the last one.
+    /// Adds a chunk to the large value that is being read. If this is the last chunk, returns the key with
+    /// the complete value.
     fn push(&mut self, chunk: &[u8]) -> Result<Option<BackupKey>, DecodeError> {
         let (key, assembler) = self.large.as_mut().ok_or(DecodeError::Invalid("chunk: it has no key"))?;
         if let Some(entry) = key.copied.entry.as_mut().filter(|_| self.discards) {

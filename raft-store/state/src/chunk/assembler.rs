@@ -1,4 +1,10 @@
-//! Builds a value from its chunks, and validates each item when it arrives.
+//! The receiving side of the chunk format: builds a value from its chunks, and validates each item when it
+//! arrives.
+//!
+//! The parent module defines the format. In short, a collection is stored as a few lists of items. Its
+//! *head* is all of its state except those items, and a *splice* replaces a range of items in one list. A
+//! *segment* is a sequence of splices that is decoded at once, and may span several chunks. The first
+//! segment begins with the head. A string is a single segment.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_option, put_value, put_varint};
@@ -12,17 +18,20 @@ use crate::command::{Content, content};
 /// No input makes it panic. It must not be used after an error.
 #[derive(Debug, Clone, Default)]
 pub struct ValueAssembler {
-    /// The value so far, or the base of the changes until the head has arrived.
+    /// The value so far. If the chunks carry changes, this is the value to be changed until the head has
+    /// arrived.
     value: Option<Value>,
     /// The pieces of an incomplete segment.
     pieces: Vec<Bytes>,
-    /// The list of the latest splice.
+    /// The index of the list that the latest splice changed. Untrusted chunks must fill the lists in order.
     list: usize,
     has_head: bool,
     is_complete: bool,
-    /// Whether the chunks are trusted. They are then not validated, and may carry changes.
+    /// Whether the chunks are trusted. Their contents are then not validated, and they may change existing
+    /// items instead of only appending new ones.
     is_trusted: bool,
-    /// What was dropped, if the value is not needed.
+    /// Set if the caller only wants to validate the value. Counts the items that were dropped after they
+    /// were checked.
     discarded: Option<Discarded>,
 }
 
@@ -30,7 +39,7 @@ pub struct ValueAssembler {
 #[derive(Debug, Clone, Copy, Default)]
 struct Discarded {
     count: usize,
-    /// Their size with their length prefixes.
+    /// The size of these items, including their length prefixes.
     bytes: usize,
 }
 
@@ -52,8 +61,9 @@ impl ValueAssembler {
         Self { is_trusted: true, ..Self::default() }
     }
 
-    /// Makes an assembler for a whole value drop the items of a collection as soon as it can. It validates
-    /// the same, but the value that it returns is useless.
+    /// Makes an assembler for a whole value drop the items of a collection as soon as they are checked, to
+    /// save memory. The validation is the same, but the returned value lacks those items and must not be
+    /// used.
     pub(crate) fn discarding(self) -> Self {
         Self { discarded: Some(Discarded::default()), ..self }
     }
@@ -191,7 +201,8 @@ impl ValueAssembler {
         }
     }
 
-    /// Appends the state of an assembler that does not discard, for a snapshot.
+    /// Appends the state of the assembler to a snapshot, so that a transfer in progress survives a restart.
+    /// The assembler must not be one that discards items.
     pub(crate) fn put(&self, out: &mut Vec<u8>, detached: &mut DetachedValues) {
         put_value(out, &(self.list, self.has_head, self.is_complete, self.is_trusted));
         put_option(out, self.value.clone(), |out, value| detached.put(out, value));

@@ -1,4 +1,9 @@
-//! Takes large values out of an encoded structure, so that they can follow it in chunks.
+//! Keeps large values out of the encoding of a structure that contains them.
+//!
+//! A snapshot encodes a group's transactions and unfinished transfers into one buffer, and those may
+//! contain values of any size. The encoder therefore writes only a marker in place of a large value, and
+//! queues the value in `DetachedValues`. The queued values follow the structure in chunks, and the decoder
+//! takes one from the queue for each marker.
 
 use std::collections::VecDeque;
 

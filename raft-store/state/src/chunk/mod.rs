@@ -1,9 +1,15 @@
-//! The chunk format: transfers a value of any size in pieces of limited size (`docs/design/large-values.md`).
+//! The chunk format: transfers a value of any size in pieces of limited size
+//! (`docs/design/large-values.md`). Snapshots, backups, imports, slot migrations and large writes all use
+//! it.
 //!
-//! A [`ValueWriter`] turns a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds the
-//! value from them. The work for one chunk is proportional to its size, except that a string or an element
-//! that spans chunks is copied at once. A sequence of chunks may also carry only the changes between two
-//! clones of a collection.
+//! A [`ValueWriter`] splits a copy-on-write clone of a value into chunks, and a [`ValueAssembler`] builds
+//! the value from them. The work for one chunk is proportional to its size, except that a string or an
+//! element that spans chunks is copied at once. A sequence of chunks may also carry only the changes
+//! between two clones of a collection.
+//!
+//! Every collection is stored as a few lists of byte strings, called *items*. A *splice* changes a range of
+//! items in one of those lists. A *segment* is the unit that the assembler decodes. It usually fits into
+//! one chunk, but spans several if it contains a long string or item.
 //!
 //! ```text
 //! chunk     kind u8, bytes       a segment or a piece of one; the kind says whether the segment or the
@@ -14,9 +20,10 @@
 //! splice    list u8, following varint, removed varint, count u32, (length varint, item) …
 //! ```
 //!
-//! A splice replaces `removed` items, after which the list has `following` more. The chunks of a whole value
-//! only append, and depend only on the value and the chunk size. Chunks have no sequence numbers or
-//! checksums: whatever carries them adds those.
+//! A splice replaces `removed` items of a list with `count` new ones. Its position is counted from the end:
+//! `following` is the number of items after the replaced ones. The chunks of a whole value only append, and
+//! depend only on the value and the chunk size. Chunks have no sequence numbers or checksums, so the
+//! message or file that carries them must add those.
 
 mod assembler;
 pub(crate) mod detached;

@@ -1,4 +1,10 @@
-//! Turns a value, or its changes, into chunks.
+//! The sending side of the chunk format: splits a value, or the changes between two clones of it, into
+//! chunks.
+//!
+//! The parent module defines the format. In short, a collection is stored as a few lists of items. Its
+//! *head* is all of its state except those items, and a *splice* replaces a range of items in one list. The
+//! writer builds one *segment* at a time, which is as many splices as fit into a chunk, preceded by the
+//! head in the first segment. A segment with a long string or item is cut into several chunks.
 
 use std::collections::VecDeque;
 
@@ -17,14 +23,16 @@ const LENGTH_BYTES_MAX: usize = 5;
 #[derive(Debug)]
 pub struct ValueWriter {
     value: Value,
-    /// What the receiver already has, until the changes are computed.
+    /// The collection that the receiver already has. It is dropped once the changes since then are
+    /// computed.
     base: Option<Collection>,
     /// The most bytes of a segment in one chunk.
     payload_bytes: usize,
     has_started: bool,
     /// The changes that are in no segment yet, each with the index of its list.
     changes: VecDeque<(usize, ListChange)>,
-    /// The rest of the current segment. A string is its second part, so that it need not be copied.
+    /// The bytes of the current segment that are not in a chunk yet. If the value is a string, the second
+    /// buffer is the string itself, so that it need not be copied into the first.
     unsent: [Bytes; 2],
 }
 
@@ -45,13 +53,15 @@ impl ValueWriter {
     /// Creates a writer of the changes from `old` to `new`, for
     /// [`ValueAssembler::changing`](super::ValueAssembler::changing) with a value equal to `old`.
     ///
-    /// This works for any two values. If both are clones of one collection, only the modified pages are sent.
-    /// The first chunk takes time proportional to their number.
+    /// This works for any two values. If both are clones of one collection, only the pages that they do not
+    /// share are compared, and only the changed items are sent. The first chunk takes time proportional to
+    /// the number of those pages.
     pub fn changes(old: &Value, new: Value, chunk_bytes: usize) -> Self {
         Self { base: old.collection().cloned(), ..Self::new(new, chunk_bytes) }
     }
 
-    /// Appends the head, and finds out what follows it.
+    /// Appends the head, and prepares the data that follows it: the bytes of a string, or the changes to
+    /// each list of a collection.
     fn start(&mut self, out: &mut Vec<u8>) {
         self.has_started = true;
         let Some(collection) = self.value.collection() else {
@@ -69,7 +79,8 @@ impl ValueWriter {
         }
     }
 
-    /// Appends as many splices as fit into one chunk. An empty segment takes one item whatever its size.
+    /// Appends as many splices as fit into one chunk. An empty segment always gets one item, whatever its
+    /// size, so that the writer makes progress.
     fn put_splices(&mut self, out: &mut Vec<u8>) {
         let lists = self.value.collection().map(Collection::parts).unwrap_or_default();
         while let Some((index, change)) = self.changes.front_mut() {

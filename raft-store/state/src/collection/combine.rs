@@ -1,7 +1,9 @@
-//! Union, intersection and difference of sets and sorted sets. Members of an ordinary set have the score 1.
+//! Union, intersection and difference of sets and sorted sets, for commands such as `SUNION` and
+//! `ZINTERSTORE`. Members of an ordinary set have the score 1.
 //!
-//! An intersection or a difference never iterates over a set if it can look up fewer members in it. Scores
-//! use only IEEE 754 addition and multiplication, which give the same result on every platform.
+//! To compare two sets, an intersection or a difference iterates over the smaller one and looks its members
+//! up in the larger one. Scores use only IEEE 754 addition and multiplication, which give the same result
+//! on every platform, and therefore on every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +76,9 @@ impl Combination {
         }
     }
 
-    /// Returns the cost of [`Self::members`]: for each set, the set whose members are visited to process it.
+    /// Returns the sets over which [`Self::members`] iterates, so that the caller can compute the cost in
+    /// advance. There is one for each operand: the operand itself, or the smaller set whose members are
+    /// looked up in it.
     pub(crate) fn visited<'a>(&self, sets: &'a [Collection]) -> Vec<&'a Collection> {
         let probes = match self.operation {
             SetOperation::Intersection => sets.iter().min_by_key(|set| set.len()),
@@ -106,7 +110,8 @@ fn intersection<'a>(sets: Vec<(&'a Collection, f64)>, aggregate: Aggregate) -> M
     Box::new(members_of(smallest).filter_map(move |(member, score)| {
         let mut total = nan_to_zero(score * weight);
         for (set, weight) in &sets[1..] {
-            // Redis leaves the NaN of a later set to the aggregation.
+            // Weighting can give NaN, as in `inf * 0`. Redis replaces that with 0 only for the first set,
+            // and passes it to the aggregation for the later ones.
             total = aggregate.apply(total, score_in(set, member)? * weight);
         }
         Some((member, total))

@@ -29,7 +29,7 @@ pub struct Dict {
 /// A name and its value.
 pub type NameAndValue<'a> = (&'a [u8], &'a [u8]);
 
-/// What happens to a name or member.
+/// The change that a callback requests for one name of a dictionary, or one member of a sorted set.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Update<V> {
     Keep,
@@ -63,8 +63,8 @@ impl Dict {
         self.find(name).is_ok()
     }
 
-    /// Returns whether each name exists and has the given value. Many names are looked up in hash order, so
-    /// that they share the reads of a page.
+    /// Returns whether every name in `pairs` exists and has the given value. The names are sorted into hash
+    /// order first, so that the lookups in one page of the list follow each other.
     pub(super) fn contains_pairs<'a>(&'a self, mut pairs: impl Iterator<Item = NameAndValue<'a>>) -> bool {
         if !self.is_hashed {
             return pairs.all(|(name, value)| self.get(name) == Some(value));
@@ -178,8 +178,11 @@ impl Dict {
         self.is_hashed && count >= BULK_CHANGES_MIN
     }
 
-    /// Updates a dictionary that is in hash order in one pass. `new` receives the arguments for the same name
-    /// in their order. `on_change` then receives the name, its old value and its new one.
+    /// Applies many updates in one pass. The dictionary must be in hash order.
+    ///
+    /// `new` computes the update for an argument from the current value of its name. If several arguments
+    /// have the same name, `new` receives them in their original order. `on_change` is then called once for
+    /// each name that was set or removed, with the name, its old value and its new value.
     pub(super) fn merge<'a, A, V: AsRef<[u8]>>(
         &mut self,
         arguments: &'a [A],
@@ -321,7 +324,8 @@ fn sort_key(name: &[u8]) -> SortKey<'_> {
 }
 
 fn hash(name: &[u8]) -> u32 {
-    // A search hashes the stored names that it passes, so the time must not depend on their length.
+    // A search hashes each stored name that it compares with, so hashing must be fast even for a huge name.
+    // Only the two ends of a long name are hashed.
     if name.len() > 2 * HASHED_NAME_BYTES {
         return hash(&name[..HASHED_NAME_BYTES])
             ^ hash(&name[name.len() - HASHED_NAME_BYTES..]).rotate_left(1);

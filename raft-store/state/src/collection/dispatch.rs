@@ -1,4 +1,12 @@
-//! Collection command dispatch: the command table, and a command bound to its arguments.
+//! Collection command dispatch: the table of all hash, list, set, sorted set and stream commands.
+//!
+//! The module of each type lists its commands as `CollectionCommand` rows. A `CollectionCall` is a row with
+//! its arguments, which is what the Raft log and read requests carry. Executing a call passes the
+//! collection to the row's function.
+//!
+//! Two limits apply to a call. Its `ReplyBudget` limits the bytes of the reply. Its *work* is an estimate
+//! of the stored bytes that it processes without returning them, by which the state machine keeps one log
+//! entry from taking too long.
 
 use std::borrow::Cow;
 
@@ -33,10 +41,12 @@ pub struct CollectionCommand {
     pub implicit_argument: Option<ImplicitArgument>,
     /// Whether the command sets or returns field expiry times; see [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
-    /// Returns whether Redis reports `WRONGTYPE` for these arguments before an argument error that it also
-    /// reports for a missing key.
+    /// Returns whether Redis checks the key's type before it checks these arguments. They are then not
+    /// validated in advance, because a key of another type must get `WRONGTYPE` instead of the argument
+    /// error.
     checks_type_first: fn(&[Bytes]) -> bool,
-    /// Returns `true` if the arguments are known to be valid, which saves the dry run.
+    /// Returns `true` if the arguments are known to be valid. `CollectionCall::new` then need not validate
+    /// them by executing the command on an empty collection.
     accepts: fn(&[Bytes]) -> bool,
     /// For a read that returns consecutive elements, the function that finds them.
     selector: Option<Selector>,
@@ -79,16 +89,18 @@ pub(super) enum WriteFn {
     Stream(fn(&mut EntryStream, &[Bytes], &mut ReplyBudget) -> CommandResult),
 }
 
-/// The most work of a command, apart from visiting the elements that it receives, returns or removes.
+/// An upper limit for the work of a command, apart from visiting the elements that it receives, returns or
+/// removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
-    /// The request, the reply budget or the removed elements limit all of the work.
+    /// No further work. The size of the request, the reply budget or the number of removed elements limits
+    /// all that the command does.
     Limited,
     /// One addition of decimal numbers.
     Decimal,
     /// One pass over the collection.
     Scan,
-    /// A distance for each element, which takes as long as several passes.
+    /// A geospatial distance is computed for each element, which takes as long as several passes.
     Distances,
 }
 
@@ -154,7 +166,8 @@ impl CollectionCommand {
         Self { implicit_argument: Some(ImplicitArgument::WallClock), ..self }
     }
 
-    /// Marks a command on field expiry times. Its planner has validated the arguments.
+    /// Marks a command that sets or returns field expiry times. Its arguments count as valid, because the
+    /// Redis command layer has already parsed the client's options.
     pub(super) const fn with_group_time(self) -> Self {
         Self { uses_group_time: true, accepts: |_| true, ..self }
     }
@@ -294,8 +307,8 @@ impl CollectionCall {
         }
     }
 
-    /// Executes a read-only command if it succeeds with little work. `stored_bytes` is the size of the
-    /// collection.
+    /// Executes a read-only command if that is cheap enough to do under the map's lock. Returns `None` if
+    /// the command may take long, has a large reply or fails. `stored_bytes` is the size of the collection.
     pub(crate) fn try_light_read(
         &self,
         collection: &Collection,
@@ -309,7 +322,8 @@ impl CollectionCall {
         self.execute_read(Some(collection), &mut ReplyBudget::new(HEAVY_READ_BYTES)).ok()
     }
 
-    /// Returns the elements that the command returns, if it reads a range that is not empty.
+    /// Returns which elements the reply consists of, if the command reads a range that is not empty. The
+    /// elements are not copied.
     pub fn select(&self, collection: &Collection) -> Option<Selection> {
         let selector = self.command.selector.filter(|_| collection.kind() == self.command.kind())?;
         selector(collection, &self.arguments).filter(|selection| selection.count() > 0)
@@ -357,7 +371,8 @@ impl CollectionCall {
         Ok((outcome?, is_changed))
     }
 
-    /// Returns the most work of the call. `scan_bytes` returns that of one pass over the collection.
+    /// Returns an upper limit for the work of the call, in bytes. `scan_bytes` returns the work of one pass
+    /// over the collection.
     pub(crate) fn work_bytes(&self, scan_bytes: impl FnOnce() -> usize) -> usize {
         match self.command.work {
             Work::Limited => 0,

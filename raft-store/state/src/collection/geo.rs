@@ -12,8 +12,9 @@ use super::{CollectionReply, SortedSet};
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The geospatial commands. `geoquery` executes all other searches, whose name is its first argument. If the
-/// search stores its result, the reply is the members with their new scores, and the caller writes them.
+/// The geospatial commands. `geoquery` is an internal command for all searches other than `GEOSEARCH`, such
+/// as `GEORADIUS`. Its first argument is the name of the client's command. If the search stores its result,
+/// the reply is the members with their new scores, and the caller writes them.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     read("geodist", ReadFn::Zset(geodist), Work::Limited),
     read("geohash", ReadFn::Zset(geohash), Work::Limited),

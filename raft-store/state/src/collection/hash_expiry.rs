@@ -1,8 +1,13 @@
 //! The hash commands that set, read or remove field expiry times, and `HGETDEL`.
 //!
-//! Their planners parse Redis's options, so the arguments here have fixed positions. An *expiry* is a TTL in
-//! ms, `@` and a Unix time in ms, `persist` or `keep`. A TTL of 0 deletes the field. No field is due when a
-//! command runs, because the map removes those first.
+//! The Redis command layer parses the client's options, and translates commands such as `HPEXPIRE` and
+//! `HTTL` into the internal commands here, whose arguments have fixed positions. The argument *expiry* has
+//! one of four forms: a TTL in ms, `@` followed by a Unix time in ms, `persist` or `keep`. A TTL of 0
+//! deletes the field. When a command that sets expiry times is applied, the group time and the Unix time
+//! are appended as its last argument.
+//!
+//! These commands never see a field whose expiry time has passed, because the map removes such fields
+//! first.
 
 use std::collections::BTreeSet;
 
@@ -107,7 +112,8 @@ struct ExpiryArguments<'a> {
     wall_ms: u64,
 }
 
-/// Splits off the expiry, which is the first argument, and the group time, which is in the last.
+/// Parses the expiry, which is the first argument, and the last argument, which contains the group time and
+/// the Unix time.
 fn expiry_and_time(arguments: &[Bytes]) -> Result<ExpiryArguments<'_>, Rejection> {
     let [expiry, others @ .., times] = arguments else { return Err(syntax_error()) };
     let ([now_ms, wall_ms], []) = times.as_chunks() else { return Err(syntax_error()) };
@@ -198,8 +204,11 @@ fn hsetex(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandR
     Ok(CollectionReply::flag(is_allowed))
 }
 
-/// `halign expiry`: moves all expiry times by the same amount, so that the earliest is at this expiry. A hash
-/// is written with TTLs, so `RESTORE` needs this step to keep the Unix times of its payload.
+/// `halign expiry`: moves all expiry times by the same amount, so that the earliest is at this expiry.
+///
+/// Only `RESTORE` uses this internal command. Its payload has Unix times, but the command that writes a
+/// hash takes the field expiry times as TTLs. `RESTORE` therefore writes the hash first, and then moves the
+/// times to their Unix times.
 fn halign(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let ExpiryArguments { expiry, now_ms, wall_ms, .. } = expiry_and_time(arguments)?;
 
@@ -221,7 +230,8 @@ fn hpersist(hash: &mut Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandRe
     })))
 }
 
-/// The read behind `HTTL` and its variants.
+/// The internal read for `HTTL` and its variants. Replies with the expiry time of each field, in group
+/// time.
 fn hdeadlines(hash: &Hash, fields: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let expiry_time = |field: &Bytes| {
         hash.expiry_time(field).map_or_else(|| why_no_expiry_time(hash, field), u64::cast_signed)

@@ -10,8 +10,8 @@ use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 
 use super::{Collection, Dict, PagedList, SortedSet};
 
-/// A hash. It dereferences to its fields, including those that are due but not removed yet. Clones share
-/// their pages.
+/// A hash. It dereferences to its fields, including those whose expiry time has passed but that are not
+/// removed yet. Clones share their pages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hash {
     pub(super) fields: Dict,
@@ -19,10 +19,11 @@ pub struct Hash {
     pub(super) expiry_times: Option<Box<ExpiryTimes>>,
 }
 
-/// The fields that have an expiry time.
+/// The fields that have an expiry time, as a sorted set in which the earliest comes first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct ExpiryTimes {
-    /// A field's expiry time is its score plus this, so a conversion to another clock takes constant time.
+    /// A field's expiry time is its score in `scored` plus `origin_ms`. Converting all times to another
+    /// clock changes only this number, and so takes constant time.
     origin_ms: i64,
     pub(super) scored: SortedSet,
 }
@@ -151,8 +152,8 @@ impl Hash {
         Ok(Self { fields, expiry_times: Some(Box::new(expiry_times)) })
     }
 
-    /// Returns whether the items of one of [`Collection::parts`] after the first are valid from index `start`
-    /// on.
+    /// Validates one of the lists that store the expiry times, from index `start` on. `list` is its index
+    /// in [`Collection::parts`], where index 0 is the fields themselves.
     pub(super) fn are_expiry_times_valid_from(&self, list: usize, start: usize) -> bool {
         let Some(expiry_times) = &self.expiry_times else { return false };
         let scored = &expiry_times.scored;

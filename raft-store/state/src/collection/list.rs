@@ -115,8 +115,11 @@ fn lrem(list: &mut PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> 
     Ok(CollectionReply::count(found.len()))
 }
 
-/// Searches the first or the last `len_max` elements for `element`, and returns the indexes of the matches
-/// with these `ranks`, nearest first. Records the work, which is far below the estimate if they are near.
+/// Searches the first or the last `len_max` elements for `element`. The matches are numbered from 0 in the
+/// order in which they are found, and the indexes of those whose number is in `ranks` are returned.
+///
+/// Records the actual work in the budget. The estimate assumes a pass over the whole list, which is far too
+/// much if the matches are found early.
 fn positions(
     list: &PagedList,
     element: &[u8],

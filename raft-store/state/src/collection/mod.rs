@@ -164,13 +164,16 @@ impl Collection {
         }
     }
 
-    /// Executes commands on a copy, as [`ValuePart::DryRun`](crate::map::ValuePart::DryRun) describes.
+    /// Executes commands on a copy, as [`ValuePart::DryRun`](crate::map::ValuePart::DryRun) describes. This
+    /// lets a script get a reply from a large collection on another node without fetching it. After `None`,
+    /// the script must fetch the collection.
     pub(crate) fn dry_run(&self, calls: &[CollectionCall]) -> Option<Bytes> {
         let mut copy = self.clone();
         let mut budget = ReplyBudget::new(DRY_RUN_REPLY_BYTES_MAX);
         let mut last = None;
         for call in calls {
-            // The caller has its own clock.
+            // The script that sent the commands runs on a clock of its own, so expiry times computed here
+            // would be wrong for it.
             if call.command.uses_group_time {
                 return None;
             }
@@ -186,7 +189,7 @@ impl Collection {
         last.map(|reply| reply.encode())
     }
 
-    /// Returns the work of one pass over the elements, in bytes.
+    /// Returns the cost of one pass over the elements, in the unit of the work limits: bytes processed.
     pub(crate) fn scan_bytes(&self) -> usize {
         self.encoded_len() + self.len() * ELEMENT_WORK_BYTES
     }

@@ -1,9 +1,11 @@
 //! A paged, copy-on-write list of byte strings: the storage behind all collection types.
 //!
-//! Items are packed into pages of about 1 KiB, and pages are grouped into runs. Clones share both, so
-//! modifying a shared list copies only one page and the page pointers of one run, however long the list is.
-//! Finding an index adds up the counts of runs and pages from the nearer end: a few steps at either end of
-//! the list, and at most about 2,000 additions in 500 MB.
+//! Items are packed into pages of about 1 KiB, and up to 256 consecutive pages form a *run*. Clones, such
+//! as the one that a snapshot reads, share both pages and runs. Modifying a shared list therefore copies
+//! only one page, the page pointers of one run and the short vector of runs.
+//!
+//! To find an index, the list adds up the item counts of runs and pages from the nearer end. That takes a
+//! few additions near either end of the list, and at most about 2,000 in a list of 500 MB.
 //!
 //! ```text
 //! List  ── run ── page    (length varint, item), …     no page and no run is empty
@@ -28,7 +30,8 @@ const PAGE_BYTES_MAX: usize = if cfg!(test) { 40 } else { 1024 };
 /// A run (a group of consecutive pages) is split when it has more pages than this.
 const RUN_PAGES_MAX: usize = if cfg!(test) { 4 } else { 256 };
 
-/// The [steps](count_steps) that processing the items of a page counts.
+/// The cost of processing the items of one page, in [steps](count_steps). A long job on a worker thread is
+/// divided into time slices by counting such steps.
 const PAGE_STEPS: u32 = 16;
 
 /// A list of byte strings, stored in pages. Clones share the pages (copy-on-write).
@@ -56,8 +59,9 @@ struct PageRun {
 struct ItemPage {
     bytes: Arc<[u8]>,
     count: u32,
-    /// The search prefix of the first item, cached on first use (0 until then). It saves searches one cache
-    /// miss per page.
+    /// The number that `prefix_of` in `PagedList::search` returns for the first item. It is cached on first
+    /// use, and is 0 until then. A search can usually compare this number without reading the page's bytes,
+    /// which saves one cache miss per page.
     prefix: AtomicU32,
 }
 

@@ -1,6 +1,9 @@
-//! A collection as a sequence of lists, in the order in which [chunks](crate::chunk) carry them.
+//! Presents any collection as a sequence of lists, called its *parts*, so that a large value can be sent in
+//! [chunks](crate::chunk) by code that does not know its type. For example, the parts of a large sorted set
+//! are its score dictionary and its members in score order.
 //!
-//! The invariants of a list refer only to earlier lists, so each item can be checked when it arrives.
+//! The parts are in the order of their transfer. The invariants of a list refer only to earlier lists, so
+//! the receiver can check each item when it arrives.
 
 use super::{Collection, Dict, Hash, PagedList, SortedSet};
 
@@ -42,8 +45,9 @@ impl Collection {
         }
     }
 
-    /// Returns whether the lists of both collections correspond. Only then may one take pages from the other,
-    /// because a page caches a search prefix that depends on its list.
+    /// Returns whether both collections have the same type and the same number of lists. Only then may one
+    /// take pages from the other, because a page caches a search prefix whose meaning depends on the list
+    /// that contains the page.
     pub(crate) fn has_same_parts(&self, other: &Self) -> bool {
         self.kind() == other.kind() && self.parts().len() == other.parts().len()
     }
@@ -57,8 +61,9 @@ impl Collection {
         shape
     }
 
-    /// Removes the items that are not needed to check further ones, and returns their number and size. They
-    /// all belong to the last list.
+    /// Removes the items that are already validated and are not needed to validate later ones. This lets a
+    /// caller check a large value without keeping it in memory. Returns the number and the size of the
+    /// removed items, which all belong to the last list.
     pub(crate) fn discard_checked(&mut self) -> (usize, usize) {
         let list = match self {
             Self::Hash(Hash { fields: Dict { items, is_hashed: true }, expiry_times: None })
@@ -66,8 +71,8 @@ impl Collection {
             | Self::SortedSet(SortedSet { order: items, scores: Some(_) })
             | Self::List(items) => items,
             Self::Stream(stream) => &mut stream.entries,
-            // Each element of a small collection is compared with all others, and each expiry time with the
-            // fields.
+            // These items must be kept. Each new element of a small collection is compared with all earlier
+            // ones, and each expiry time of a hash is checked against the fields.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
         };
         let count = list.len().saturating_sub(1);
@@ -76,8 +81,8 @@ impl Collection {
         (count, before - list.item_bytes())
     }
 
-    /// Returns the encoded length that the collection would have without calls of [`Self::discard_checked`],
-    /// given the sums of their results.
+    /// Returns the encoded length that the collection would have if [`Self::discard_checked`] had removed
+    /// nothing. `count` and `bytes` are the totals that it has removed.
     pub(crate) fn encoded_len_with(&self, count: usize, bytes: usize) -> usize {
         let growth =
             self.parts().last().map_or(0, |list| list.encoded_len_with(count, bytes) - list.encoded_len());

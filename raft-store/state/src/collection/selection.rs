@@ -1,5 +1,8 @@
-//! The elements that a range read returns, such as those of `HGETALL` or `ZRANGE`. Their number is known in
-//! advance, so a reply of any size can be produced piece by piece from a frozen clone.
+//! Lets the reply of a range read, such as `HGETALL` or `ZRANGE`, be built in pieces.
+//!
+//! A `Selection` identifies the elements of the reply by their indexes, without copying them. Their number
+//! is thus known in advance, and a reply of any size can be produced piece by piece from a copy-on-write
+//! clone of the collection, while the map keeps changing.
 
 use std::ops::Range;
 
@@ -40,9 +43,9 @@ impl Selection {
         self.indexes.len()
     }
 
-    /// Returns the piece of the reply that follows its first `skipped` elements: the number of its elements,
-    /// and an encoded [`CollectionReply`] of the same type as the whole reply. A piece ends with the element
-    /// that makes it reach [`HEAVY_READ_BYTES`].
+    /// Returns the next piece of the reply, after the first `skipped` elements. The result is the number of
+    /// elements in the piece, and an encoded [`CollectionReply`] of the same type as the whole reply. A
+    /// piece ends with the element that makes it reach [`HEAVY_READ_BYTES`].
     pub fn piece(&self, collection: &Collection, skipped: usize) -> (usize, Bytes) {
         let skipped = skipped.min(self.count());
         let count_max = (self.count() - skipped).min(RANGE_PIECE_ELEMENTS_MAX);

@@ -1,9 +1,12 @@
-//! The invariants of collections. [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors,
-//! backups and snapshots all call it, so a value that one of them accepts is accepted by all. A value that
-//! arrives in chunks goes through the same steps, a few items at a time.
+//! Validates the invariants of collections that are decoded from bytes, such as the order and uniqueness of
+//! their elements.
 //!
-//! The invariants are inductive: every command preserves them, and relies on nothing else. The backup
-//! round-trip tests check this property.
+//! [`Collection::check`] is the only validation: `RESTORE`, imports, mirrors, backups and snapshots all
+//! call it, so a value that one of them accepts is accepted by all. A value that arrives in chunks goes
+//! through the same checks, a few items at a time.
+//!
+//! Every command preserves these invariants, and relies on no others. A command therefore cannot produce a
+//! value that a later snapshot or restore would reject. The backup round-trip tests check this property.
 
 use quorate_primitives::codec::DecodeError;
 

@@ -1,5 +1,8 @@
-//! `apply_staged`: executes a command that is too large for one log entry, and whose encoding was staged in
-//! chunks.
+//! `apply_staged`: executes a command that is too large for one log entry.
+//!
+//! The sender first *stages* the command's encoding: it sends the bytes in chunks, in earlier log entries,
+//! and the group collects them under an ID. This small command then names that ID, and the staged command
+//! is decoded and executed in its place.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -14,14 +17,16 @@ use crate::map::TtlMap;
 pub struct ApplyStaged {
     /// The ID of the staged value.
     pub id: TxnId,
-    /// Whether the command is a step of a cross-group transaction, which a repair must not skip.
+    /// Whether the staged command is part of the commit protocol of a cross-group transaction.
+    /// `quorate repair` must not skip such a command.
     pub is_txn_step: bool,
-    /// The rest of the encoding, if it is longer than a string may be.
+    /// The end of the encoding, if the encoding is longer than the largest string that can be staged.
+    /// Otherwise it is empty.
     pub tail: Bytes,
 }
 
 impl ApplyStaged {
-    /// Returns the first of these encoded commands, if it is of this kind.
+    /// Decodes the first of these encoded commands, if it is an `ApplyStaged`.
     pub fn first_of(commands: &Bytes) -> Option<Self> {
         if commands.first() != Some(&Self::TAG) {
             return None;
@@ -55,8 +60,8 @@ impl ReplicatedCommand for ApplyStaged {
         self.tail.len()
     }
 
-    /// [`TtlMap::apply`] replaces this command before it checks the locks, so this runs only if that has
-    /// failed.
+    /// [`TtlMap::apply`] replaces this command with the staged one before it checks the locks. This method
+    /// therefore runs only if the staged command is incomplete, gone or malformed.
     fn apply(&self, _map: &mut TtlMap) -> Result<Reply, Rejection> {
         Err(Rejection::Aborted)
     }

@@ -1,8 +1,15 @@
 //! Command batches: many commands in one Raft entry, stamped with the leader's group time and wall clock.
+//! The leader fills a `BatchBuilder`, and every replica decodes the resulting `CommandBatch` when it
+//! applies the entry.
 //!
-//! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then the
-//! commands without padding. If any commands are tagged, their proposals follow, and then the length of those
-//! (4 bytes). There is no checksum, because WAL frames and peer frames have their own.
+//! A batch usually combines the *proposals* of several nodes. A proposal is one attempt of a node to
+//! execute some commands. Its *tag* identifies it, so that the group can keep the replies for a node that
+//! loses them.
+//!
+//! Layout: format version (1 byte), leader time, wall clock (8 bytes each), command count (4 bytes), then
+//! the commands without padding. If any commands are tagged, the list of proposals follows, and then the
+//! length of that list in bytes (4 bytes). There is no checksum, because WAL frames and peer frames have
+//! their own.
 
 use std::fmt;
 
@@ -103,7 +110,8 @@ impl CommandBatch {
         }
     }
 
-    /// Decodes the tags of the commands, in the order of the commands.
+    /// Decodes the proposals of the batch, in the order of their commands. Each has a tag and a range of
+    /// commands.
     ///
     /// # Errors
     ///
@@ -218,13 +226,15 @@ impl BatchBuilder {
     /// Adds commands that [`encode_commands`] encoded in this process. They are copied without validation.
     pub fn push_encoded(&mut self, commands: &[u8], count: u32) {
         self.reserve_header();
-        // The spare bytes usually hold the tags, so that `finish` need not move the commands.
+        // Reserve space for the proposal tags too, so that `finish` can usually append them without
+        // reallocating the buffer.
         self.buffer.reserve(commands.len() + TAGS_BYTES_EXPECTED);
         self.buffer.extend_from_slice(commands);
         self.commands += count;
     }
 
-    /// Tags commands that were added. Proposals must be tagged in the order of their commands.
+    /// Records that a range of the added commands belongs to a proposal. Proposals must be tagged in the
+    /// order of their commands.
     pub fn tag(&mut self, proposal: TaggedProposal) {
         self.proposals.push(proposal);
     }
@@ -270,7 +280,8 @@ impl BatchBuilder {
             let len = buffer.len() - start;
             put_u32(&mut buffer, len as u32);
         }
-        // The log keeps the buffer in memory for a while, but counts only the bytes in use.
+        // The log keeps the buffer in memory for a while, and its memory accounting counts only the
+        // buffer's length. Spare capacity would not be counted, so it is released.
         buffer.shrink_to_fit();
         CommandBatch(buffer.into())
     }

@@ -109,8 +109,9 @@ impl FieldOp {
         if let Self::Get(_) = self { 0 } else { self.field().positions().end.div_ceil(8) }
     }
 
-    /// Runs the subcommand on `value` with the bytes in `changes` replaced, and adds the bytes that it
-    /// changes.
+    /// Runs the subcommand without modifying `value`. `changes` contains the bytes that earlier subcommands
+    /// have changed, by their offset. This subcommand reads those in place of the bytes of `value`, and
+    /// adds its own changes.
     fn run(self, value: &[u8], changes: &mut BTreeMap<usize, u8>) -> CollectionReply {
         let first = self.field().offset as usize / 8;
         let byte = |at: usize| changes.get(&at).or(value.get(at)).copied().unwrap_or(0);

@@ -61,7 +61,8 @@ impl ReplicatedCommand for CompareAndSet {
     const NAME: &str = "compare-and-set";
 
     fn growth(&self) -> Growth {
-        // A holder renews its lock by writing the value that it expects, and must be able to on a full node.
+        // The owner of a distributed lock renews it by writing the same value that it compares with. That
+        // stores nothing new, and must work even if the node's memory is full.
         let is_renewal = self.only.must_equal && self.only.operand == self.set.value;
         if is_renewal { Growth::None } else { Growth::Data }
     }

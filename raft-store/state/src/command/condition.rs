@@ -18,8 +18,8 @@ pub enum Condition {
     Present,
     /// The key is present with exactly this version: compare-and-set.
     Version(u64),
-    /// The key is absent, and has been absent ever since this revision. The check also fails if
-    /// another key of the slot was written and removed since then.
+    /// The key is absent, and has been absent ever since this revision. Removals are recorded only per
+    /// slot, so the check also fails if another key of the slot was written and removed since then.
     AbsentSince(Revision),
     /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
     StringOrAbsent,

@@ -28,9 +28,11 @@ pub enum Content {
     /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
     /// empty collection of the same type.
     Collection(Collection),
-    /// Stands for the value and the content type that were [staged](super::Stage) with this ID. The value
-    /// bytes are empty. It appears only in commands, which are rejected with [`Rejection::Aborted`] if that
-    /// value is incomplete or gone. In a transaction, the whole transaction is.
+    /// A placeholder for a large value that was sent earlier in chunks, and is [staged](super::Stage) in
+    /// the group under this ID, with its real content type. The value bytes are empty.
+    ///
+    /// The placeholder appears only in commands. If the staged value is incomplete or gone, the command is
+    /// rejected with [`Rejection::Aborted`], and so is a transaction that contains the command.
     Staged(TxnId),
 }
 
@@ -45,8 +47,9 @@ impl Content {
         if let Self::Collection(collection) = self { Some(collection) } else { None }
     }
 
-    /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding, so
-    /// if an adapter lets one through, the client gets an error and the log stays readable.
+    /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding.
+    /// If the HTTP or Redis layer lets an invalid one through, the client therefore gets an error, and the
+    /// log stays readable.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         if matches!(self.base(), Self::Staged(_)) || self.tags().is_some_and(|tags| !tags.are_valid()) {
             return Err(Rejection::WrongContent);

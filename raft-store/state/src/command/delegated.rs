@@ -1,8 +1,13 @@
-//! `delegated`: commits a transaction on behalf of other nodes, and stores its results in their sessions.
+//! `delegated`: commits a transaction on behalf of other nodes, and stores their results in the group.
 //!
-//! A node that forwards a request does not propose the commit, and the commit may contain the requests of
-//! several nodes. This command lets each of them [`Recover`](super::Recover) its own replies if the proposing
-//! node fails.
+//! A node may forward a client's request, such as a script, to another node, which executes it and proposes
+//! the commit. That commit may contain the requests of several nodes. If the proposing node fails, the
+//! others do not know whether their requests took effect.
+//!
+//! Each forwarding node therefore tags its request with a proposal ID, as if it had proposed the request
+//! itself. This command stores each result in the *session* of that node, which is where a group keeps
+//! replies until their sender acknowledges them. The node can then [`Recover`](super::Recover) its own
+//! result.
 
 use std::ops::Range;
 
@@ -19,14 +24,15 @@ use crate::map::TtlMap;
 /// Apply a commit, and if it succeeds, store each result as the [`Reply::Recovered`] of its proposal. The
 /// reply is that of the commit.
 ///
-/// Nothing is applied if a proposal is fenced or obsolete, or if its sender's session is full
-/// ([`Rejection::Missing`]). A rejected commit leaves the proposals open, so it may be attempted again with
-/// the same tags.
+/// Nothing is applied ([`Rejection::Missing`]) if the sender of one of the proposals has learned that it
+/// was not applied, no longer waits for it, or has a full session. If the commit itself is rejected,
+/// nothing is stored for the proposals, so the commit may be attempted again with the same tags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegated {
     /// The proposal of each sender, and its result.
     pub results: Vec<(ProposalTag, DelegatedResult)>,
-    /// A [`Txn`], or a [`Prepare`], whose results are stored when it finishes with a commit.
+    /// The commit: a [`Txn`] or a [`Prepare`]. The results of a `Prepare` are stored only when its
+    /// transaction commits.
     pub commit: Box<Command>,
 }
 
@@ -54,8 +60,8 @@ impl DelegatedResult {
 }
 
 impl TtlMap {
-    /// Returns whether a [`Delegated`] commit would be rejected because this proposal is settled or its
-    /// session full.
+    /// Returns whether a [`Delegated`] commit would be rejected because the outcome of this proposal is
+    /// already final, or because its sender's session is full.
     pub fn refuses_proposal(&self, id: ProposalId) -> bool {
         self.sessions.refuses(id)
     }

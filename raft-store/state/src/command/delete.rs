@@ -65,8 +65,8 @@ impl ReplicatedCommand for Evict {
     }
 }
 
-/// Remove every key of a namespace from some slots. The reply is [`Reply::Done`]. The version grows if there
-/// were any keys.
+/// Remove every key of a namespace from some slots. The reply is [`Reply::Done`]. The group's version
+/// counter increases if there were any keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flush {
     /// The namespace, or `None` for all of them.

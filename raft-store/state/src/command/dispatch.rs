@@ -1,4 +1,11 @@
-//! The trait that every command implements, and the macro that generates the `Command` enum and its dispatch.
+//! The trait that every command implements, and the macro that generates the `Command` enum and its
+//! dispatch.
+//!
+//! Each kind of command is a struct that implements `ReplicatedCommand` (its keys and its effect) and
+//! `CommandCodec` (its encoding). The parent module passes the list of kinds to `commands!`. The rest of
+//! this file has the methods that describe any command, such as the keys that it uses, for the code that
+//! routes, admits and applies it. A transaction or a branch contains other commands, which are called
+//! *nested*.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value, put_varint};
 use quorate_primitives::key::Key;
@@ -39,8 +46,9 @@ pub(super) trait ReplicatedCommand: CommandCodec {
         [None, None]
     }
 
-    /// Returns any number of further keys, which the command only reads. Only a command that has some may be
-    /// rejected with [`Rejection::TooCostly`]; see [`crate::reply_budget::ReplyBudget::charge_work`].
+    /// Returns the command's source keys: any number of further keys that it only reads, such as the
+    /// operands of `SUNIONSTORE`. Only a command with source keys may be rejected with
+    /// [`Rejection::TooCostly`]; see [`crate::reply_budget::ReplyBudget::charge_work`].
     fn sources(&self) -> &[Key] {
         &[]
     }
@@ -64,8 +72,9 @@ pub(super) trait ReplicatedCommand: CommandCodec {
     }
 }
 
-/// The encoding of a command's fields. Most commands derive it. It is written by hand for those that carry
-/// values, which must share the log entry's buffer, and for those that nest commands, to limit the depth.
+/// The encoding of a command's fields. Most commands get it from serde. It is written by hand for commands
+/// that carry values, so that a decoded value shares the log entry's buffer, and for commands that nest
+/// others, to limit the depth.
 pub(super) trait CommandCodec: Sized {
     /// Appends the command's fields.
     fn put(&self, out: &mut Vec<u8>);
@@ -144,8 +153,8 @@ macro_rules! commands {
             }
 
             /// Applies the command at the map's group time. A rejected command changes nothing. `at` is the
-            /// precomputed location of [`Command::key`], if the caller has it, which saves the most frequent
-            /// command a second lookup.
+            /// precomputed location of [`Command::key`], if the caller has it. `Set`, the most frequent
+            /// command, then need not hash its key again.
             pub(crate) fn apply(&self, at: Option<KeyLocation<'_>>, map: &mut TtlMap) -> Reply {
                 map.expire_fields_of(self);
                 let before = map.version();
@@ -243,7 +252,8 @@ impl Command {
         first.filter(|_| is_common)
     }
 
-    /// Visits [`Self::keys`]. It is for the request path, where that iterator would take three times as long.
+    /// Calls `visit` for each of [`Self::keys`]. The request path uses this, because that iterator takes
+    /// three times as long.
     #[inline]
     pub fn for_each_key(&self, mut visit: impl FnMut(&Key)) {
         for (key, _) in self.own_keys() {
@@ -286,7 +296,8 @@ impl Command {
         }
     }
 
-    /// Returns the write of a whole value that the command is or contains, excluding nested commands.
+    /// Returns the `Set` that the command is or wraps, if any. The commands nested in a transaction or a
+    /// branch are not considered.
     pub fn as_set(&self) -> Option<&Set> {
         match self {
             Self::Set(set) => Some(set),
@@ -307,13 +318,14 @@ impl Command {
         }
     }
 
-    /// Returns whether the command, which is no transaction, may be rejected with [`Rejection::TooCostly`].
+    /// Returns whether the command has source keys, and may therefore be rejected with
+    /// [`Rejection::TooCostly`]. This does not apply to transactions, which have a method of their own.
     pub fn may_be_too_costly(&self) -> bool {
         !self.keys_and_sources().1.is_empty()
     }
 
-    /// Returns whether the command is a step of a cross-group transaction or a slot migration, or settles an
-    /// outcome.
+    /// Returns whether the command belongs to the commit protocol of a cross-group transaction or a slot
+    /// migration, or is one for which `settles_outcome` is true.
     pub fn is_txn_step(&self) -> bool {
         matches!(self.without_delegation(), Self::Prepare(_) | Self::ReleaseSlots(_) | Self::AcquireSlots(_))
             || matches!(self, Self::ApplyStaged(staged) if staged.is_txn_step)
@@ -360,8 +372,8 @@ impl Command {
         bytes
     }
 
-    /// Returns the most keys that the command may create. This scales the number of expired keys removed when
-    /// it is applied.
+    /// Returns the most keys that the command may create. A log entry removes expired keys in proportion to
+    /// this weight, so that commands cannot create keys faster than expired ones are removed.
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Branch(branch) => branch.max_branch_len().max(1),

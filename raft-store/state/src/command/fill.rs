@@ -1,5 +1,12 @@
-//! `fill` and `renew-fill-lease`: the commands of a client that has a key's fill lease (see
-//! `map/fill_lease.rs`).
+//! `fill` and `renew-fill-lease`: the commands of read-through caching (see `map/fill_lease.rs`).
+//!
+//! After a cache miss, one client gets the key's *fill lease*, which is the exclusive right to fetch the
+//! value from the origin. The lease is stored like a lock, under the same key in an internal namespace, and
+//! a *fill token* identifies it. Any write to the key revokes the lease. `fill` stores the fetched value
+//! only if the token is still valid, so a stale value cannot overwrite a newer one.
+//!
+//! If the origin has no value, `fill` stores a *marker* instead: a lease with a placeholder owner and no
+//! token. While the marker exists, no other client fetches the key.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
@@ -19,7 +26,7 @@ use crate::map::{FoundRecord, KeyLocation, TtlMap};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fill {
     key: Key,
-    /// The key of the fill lease. It is not encoded.
+    /// The key under which the fill lease is stored. It is derived from `key`, so it is not encoded.
     lease: Key,
     token: Option<u64>,
     /// Writes either a value to `key` or a marker to `lease`. It is boxed so that this command does not
@@ -122,7 +129,7 @@ impl CommandCodec for Fill {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewFillLease {
     key: Key,
-    /// The key of the fill lease. It is not encoded.
+    /// The key under which the fill lease is stored. It is derived from `key`, so it is not encoded.
     lease: Key,
     token: u64,
     ttl_ms: u64,
@@ -151,8 +158,9 @@ impl ReplicatedCommand for RenewFillLease {
     const TAG: u8 = 123;
     const NAME: &str = "renew-fill-lease";
 
-    /// A prepared renewal must lock the key too. Otherwise a write could revoke the lease, and the commit
-    /// would restore it.
+    /// A renewal changes only the lease, but lists the key too, so that a cross-group transaction locks
+    /// both. Otherwise a write to the key could revoke the lease after the prepare, and the commit would
+    /// restore it.
     fn keys(&self) -> [Option<(&Key, Access)>; 2] {
         [Some((&self.key, Access::Writes)), Some((&self.lease, Access::Writes))]
     }

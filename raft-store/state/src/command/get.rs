@@ -44,7 +44,8 @@ impl ReplicatedCommand for Get {
         let entry = found.to_part(&self.part, &mut budget);
         let entry = map.complete_part(entry, &self.part);
         map.budget = budget;
-        // Charge only value reads here: a collection command has already charged its reply.
+        // Charge only the reads that return a value. A collection command has already charged its own
+        // reply.
         if matches!(
             self.part,
             ValuePart::Full

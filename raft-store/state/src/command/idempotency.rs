@@ -1,8 +1,10 @@
-//! `idempotent` and `store-result`: writes that take effect at most once, however many copies of them arrive
-//! (`docs/design/idempotency.md`).
+//! `idempotent` and `store-result`: writes that take effect at most once, even if the client sends them
+//! several times (`docs/design/idempotency.md`). Each arrival of a request with the same idempotency key is
+//! called a *copy*.
 //!
-//! The result is stored in the same log entry as the write, or in the same cross-group transaction. Every
-//! later copy gets that result, and changes nothing.
+//! The first copy executes the write, and stores the result as an *idempotency record*. Every later copy
+//! gets that result, and changes nothing. The write and its record take effect atomically: `idempotent`
+//! does both in one log entry, and `store-result` adds the record to a cross-group transaction.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
@@ -13,10 +15,11 @@ use super::{
 };
 use crate::map::{KeyLocation, TtlMap};
 
-/// Execute a branch at most once per idempotency key.
+/// Execute a branch (an atomic if-then-else on keys) at most once per idempotency key.
 ///
-/// The reply is [`Reply::Stored`] if the request has a record, whether from this copy or from an earlier one.
-/// A refusal that depends on the data, such as a failed condition or a stale fence, is stored like a success.
+/// The reply is [`Reply::Stored`] if the request has a record, whether from this copy or from an earlier
+/// one. A rejection that depends on the data, such as a failed condition or a stale fencing token, is
+/// stored like a success.
 ///
 /// Any other reply describes only this copy:
 /// - [`Rejection::IdempotencyKeyReused`], [`Rejection::RequestExpired`], or a
@@ -28,20 +31,25 @@ use crate::map::{KeyLocation, TtlMap};
 pub struct Idempotent {
     /// The identity of the request. The boxes in this type keep every [`Command`] small.
     pub request: Box<IdempotentRequest>,
-    /// The lock that must be held. If it is not, neither branch is executed.
+    /// A distributed lock, and the fencing token that it must still have. Otherwise neither branch is
+    /// executed.
     pub fence: Option<Box<Fence>>,
-    /// In a batch, the record of the previous write to the same key. This write runs only if that record
-    /// exists, because a repetition of the batch would otherwise execute the two in the wrong order.
+    /// In a batch, the key of the idempotency record of the previous write to the same key. This write runs
+    /// only if that record exists. Otherwise a retry of the batch would execute the earlier write after
+    /// this one.
     pub follows: Option<Box<Key>>,
-    /// Whether the client's node tries again if a lock is busy. Only its last attempt stores that refusal.
+    /// Whether the client's node tries again if the branch finds a distributed lock taken. That result is
+    /// then not stored, so that the next attempt can still succeed. The node clears this flag for its last
+    /// attempt.
     pub waits_for_lock: bool,
     /// The commands to execute.
     pub branch: Branch,
 }
 
 impl Idempotent {
-    /// Returns whether the request may use the reserve of the budget whatever the data is, because it only
-    /// deletes keys or releases locks.
+    /// Returns whether the request only deletes keys or releases locks. A part of the memory budget for
+    /// idempotency records is reserved for such requests, so that they still succeed when others are
+    /// refused.
     pub fn only_deletes(&self) -> bool {
         let mut commands = self.branch.then.iter().chain(&self.branch.otherwise);
         commands.all(|command| matches!(command, Command::Delete(_) | Command::ReleaseLock(_)))
@@ -54,7 +62,7 @@ impl Idempotent {
         }
     }
 
-    /// Checks the fence, and applies the branch.
+    /// Checks the fencing token, and applies the branch.
     fn execute(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         if let Some(fence) = &self.fence {
             let found = map.admit_string(KeyLocation::of(&fence.lock), Condition::None)?;
@@ -122,20 +130,23 @@ impl CommandCodec for Idempotent {
 
 /// Store the result of an idempotent request whose keys are in several groups.
 ///
-/// This is the last command of the transaction's share in the record's group, which is prepared after all
-/// others. The record thus commits with the writes, and has the versions that the keys really get. If the
-/// request already has a record, the share is rejected with [`Rejection::VersionMismatch`].
+/// A *share* is the part of a cross-group transaction that belongs to one group. This command is the last
+/// one in the share of the group that stores the record, and that share is prepared after all others. The
+/// record thus commits with the writes, and has the versions that the keys really get. If the request
+/// already has a record, the share is rejected with [`Rejection::VersionMismatch`].
 ///
-/// The reply is [`Reply::Stored`], or [`Reply::Done`] if only a marker was stored.
+/// The reply is [`Reply::Stored`]. It is [`Reply::Done`] if the result was too large, so that the record
+/// only says that the request was executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreResult {
     /// The identity of the request.
     pub request: Box<IdempotentRequest>,
-    /// See [`Idempotent::only_deletes`].
+    /// Whether the record may use the reserved part of the memory budget; see [`Idempotent::only_deletes`].
     pub uses_reserve: bool,
     /// The result without the replies of this share. See [`super::IdempotencyRecord::result`].
     pub result: Box<Reply>,
-    /// The time from which the times in `result` count, in ms, or `None` for this group's time.
+    /// The time of the execution in ms, on the same clock as the times in `result`. `None` means this
+    /// group's current time.
     pub time_ms: Option<u64>,
     /// Where the replies to the other commands of this share belong in `result`, in ascending order.
     pub positions: Vec<usize>,
@@ -150,7 +161,8 @@ impl StoreResult {
         self.request.admit(self.uses_reserve, map)
     }
 
-    /// Returns the command that stores the whole result, given the replies of its share at `now_ms`.
+    /// Returns a copy of this command whose result is complete. `own` are the replies to the other commands
+    /// of this share, which were executed at group time `now_ms`.
     pub(super) fn completed(&self, own: &[Reply], now_ms: u64) -> Command {
         let mut completed = Self { positions: Vec::new(), ..self.clone() };
 

@@ -1,8 +1,9 @@
-//! Idempotency records: how a group finds, admits and stores the result of a request with an idempotency key
-//! (`docs/design/idempotency.md`).
+//! Idempotency records: how a group finds, admits and stores the result of a request with an idempotency
+//! key (`docs/design/idempotency.md`). A client may send such a request several times. The first *copy*
+//! that arrives is executed, and the later ones get the result from the record.
 //!
-//! A record is an entry with a TTL in an internal namespace. It is in the slot of its request's first key, so
-//! snapshots and slot migrations carry it like any other entry.
+//! A record is an entry with a TTL in an internal namespace. It is in the slot of its request's first key,
+//! so snapshots and slot migrations carry it like any other entry.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u64, put_value};
@@ -15,10 +16,10 @@ use super::reply::decompress_reply;
 use super::{Condition, Content, Expiry, Rejection, ReplicatedCommand, Reply, Set, put_reply, reply};
 use crate::map::{KeyLocation, TtlMap};
 
-/// What identifies a request with an idempotency key, and the terms on which its record is stored.
+/// The identity of a request with an idempotency key, and the limits with which its record is stored.
 ///
-/// The last three fields come from the node that has received this copy of the request. They are part of the
-/// command, so every replica applies it alike, whatever its own settings are.
+/// The last three fields come from the node that has received this copy of the request. They are part of
+/// the command, so every replica applies it alike, whatever its own settings are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdempotentRequest {
     /// The internal key of the record; see [`Key::idempotency_record`].
@@ -64,7 +65,8 @@ impl IdempotencyRecord {
 }
 
 impl IdempotentRequest {
-    /// Returns the reply to this request, given the value that is stored under its record's key.
+    /// Returns the reply to this request, given the value that is stored under its record's key. If the
+    /// digests differ, another request has used the same idempotency key, and the reply is a rejection.
     pub fn reply_from(&self, record: Bytes) -> Reply {
         let digest = record.get(size_of::<u64>()..).and_then(|rest| rest.first_chunk());
         if digest == Some(&self.digest) {
@@ -83,7 +85,8 @@ impl IdempotentRequest {
     pub(super) fn replay(&self, map: &mut TtlMap) -> Result<Option<Reply>, Rejection> {
         let Some(record) = self.find(map)? else { return Ok(None) };
 
-        // The charge counts towards the log entry's budget. A record is replayed even if it does not fit.
+        // The record's size counts towards the log entry's budget. The error is ignored, because a stored
+        // result is returned even if it exceeds the budget.
         let _ = map.budget.charge(record.len());
         Ok(Some(self.reply_from(record)))
     }
@@ -99,9 +102,13 @@ impl IdempotentRequest {
         Ok(found.map(|found| found.to_entry().value))
     }
 
-    /// Checks that a request without a record may be executed.
+    /// Checks that a request without a record may be executed: it is still valid, and there is memory for
+    /// its record. With `uses_reserve`, the record may use the memory that is reserved for deletes and lock
+    /// operations.
     pub(super) fn admit(&self, uses_reserve: bool, map: &TtlMap) -> Result<(), Rejection> {
-        // The absence of a record proves that no copy was executed only if no such record has expired.
+        // A missing record may also mean that an earlier copy was executed and its record has expired. The
+        // group remembers the latest `valid_until_ms` of all expired records, so a request with a later one
+        // is certainly new. Any other request with a validity must be refused.
         let expired_until_ms = map.keyspace.expired_requests_until_ms(KeyLocation::of(&self.record_key));
         if self.valid_until_ms.is_some_and(|until_ms| until_ms <= expired_until_ms)
             && !mutant!(AcceptExpiredCopy)
@@ -113,7 +120,8 @@ impl IdempotentRequest {
     }
 
     /// Stores the result of the request, which was executed at `time_ms`, and returns the reply. If the
-    /// result is too large, it stores a marker instead, and returns the result itself.
+    /// result is too large, the record contains `Rejection::ResultNotStored` instead, and the result itself
+    /// is returned.
     pub(super) fn store(&self, time_ms: u64, result: Reply, map: &mut TtlMap) -> Reply {
         mutant!(SkipDeduplication => return Reply::Stored(self.encode(time_ms, &result)));
         mutant!(UnstoredRefusal => if is_refusal(&result) { return Reply::Stored(self.encode(time_ms, &result)) });
@@ -133,7 +141,7 @@ impl IdempotentRequest {
         reply
     }
 
-    /// Encodes a record. It begins with the stated time, which the keyspace reads when the record expires.
+    /// Encodes a record. It begins with `valid_until_ms`, which the keyspace reads when the record expires.
     pub(crate) fn encode(&self, time_ms: u64, result: &Reply) -> Bytes {
         let mut record = Vec::with_capacity(64 + result.data_bytes());
         put_u64(&mut record, self.valid_until_ms.unwrap_or(0));

@@ -1,4 +1,8 @@
-//! `invalidate`: invalidates all keys with a prefix or a tag in one step, however many there are.
+//! `invalidate`: invalidates all keys with a prefix or a tag at once, however many there are.
+//!
+//! The command only records the invalidation, which hides the matching keys. The leader later scans for
+//! those keys and removes them, and then drops the record with `purge-invalidations`. If slots migrate in
+//! the meantime, `import-invalidations` carries their records to the new group.
 
 use bytes::Bytes;
 use quorate_primitives::key::NamespaceId;
@@ -81,7 +85,7 @@ impl ReplicatedCommand for ImportInvalidations {
 pub struct PurgeInvalidations {
     /// The version of the newest invalidation to purge.
     pub version: u64,
-    /// The group's epoch at the time of the scan.
+    /// The epoch of the group's slot ownership at the time of the scan.
     pub epoch: u64,
 }
 

@@ -38,7 +38,8 @@ impl LockValue {
     }
 
     pub(crate) fn of(found: &FoundRecord<'_>) -> Result<Self, Rejection> {
-        // Every replica would otherwise parse a value of any size.
+        // No lock's value is this long. Without this check, every replica would parse a client's value of
+        // any size as JSON.
         if found.uncompressed_len() > LOCK_VALUE_BYTES_MAX as u64 {
             return Err(not_a_lock());
         }
@@ -56,10 +57,11 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Checks the fence against the token with which its lock is held, which is `None` if the lock is free.
+    /// Compares this fencing token with `current`, the token of the lock's present owner. `current` is
+    /// `None` if the lock is free.
     ///
     /// # Errors
-    /// [`Rejection::StaleFence`] unless the lock is held with this fence's token.
+    /// [`Rejection::StaleFence`] unless the two tokens are equal.
     pub fn check(&self, current: Option<u64>) -> Result<(), Rejection> {
         if current.is_some_and(|current| current == self.number || mutant!(TrustFences)) {
             Ok(())
@@ -110,7 +112,8 @@ impl ReplicatedCommand for AcquireLock {
     const TAG: u8 = 120;
     const NAME: &str = "acquire-lock";
 
-    /// A renewal stores nothing and a new lock stores data. [`Command::growth_on`] tells them apart.
+    /// A renewal stores nothing and a new lock stores data, but only the map shows which of the two this
+    /// is. [`Command::growth_on`] has the map, and distinguishes them.
     fn growth(&self) -> Growth {
         Growth::Metadata
     }
@@ -135,7 +138,8 @@ impl ReplicatedCommand for AcquireLock {
         let key = self.key.clone();
         let (command, value) = match found {
             None => {
-                // The versions of a slot only grow, even if it migrates, so no earlier owner had this token.
+                // The fencing token is the version that this write gets. The versions of a slot only grow,
+                // even if it migrates, so the token is higher than that of every earlier owner.
                 let value = LockValue { owner: self.owner.clone(), fence: map.version() + 1 }.encode();
                 // The condition marks the key as a lock, which is evicted last.
                 let condition = Condition::Absent;
@@ -194,8 +198,9 @@ impl ReplicatedCommand for ReleaseLock {
 }
 
 impl Command {
-    /// Like [`Self::growth`], for a leader that admits the command to this map. An owner can thus renew its
-    /// lock on a full node, but cannot acquire another.
+    /// Like [`Self::growth`], but looks at the map to distinguish the renewal of a lock from a new lock.
+    /// The leader uses this to admit commands, so an owner can renew its lock when memory is full, but
+    /// cannot acquire another.
     pub fn growth_on(&self, map: &TtlMap) -> Growth {
         let own = |command: &Self| match command {
             Self::AcquireLock(lock) if map.meets(&lock.key, Condition::Present) => Growth::None,

@@ -1,8 +1,12 @@
-//! The commands of slot migration: `copy-slots` stages keys in the destination group, `release-slots` makes
-//! the source stop serving the slots, and `acquire-slots` commits the change of ownership.
+//! The commands of slot migration, which moves slots from a source group to a destination group.
 //!
-//! Two commands do the same without a source group: `assign` sets the owned slots, and `import` stores keys
-//! from a backup or another store.
+//! First, `copy-slots` *stages* the keys in the destination, which stores them without serving them. Then
+//! `release-slots` makes the source stop serving the slots, and `acquire-slots` makes the destination their
+//! owner. Those two commands work like the prepare and the commit of a cross-group transaction, so a
+//! migration has a transaction ID.
+//!
+//! Two more commands need no source group: `assign` sets the owned slots, and `import` stores keys from a
+//! backup or another store.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::slot::{SLOTS, Slot};
@@ -87,7 +91,7 @@ impl ReplicatedCommand for ReleaseSlots {
 pub struct AcquireSlots {
     /// The transaction ID.
     pub id: TxnId,
-    /// This group's time in ms from before the source stopped serving; see
+    /// This group's time in ms, read before the source stopped serving the slots; see
     /// [`Prepare::start_ms`](super::Prepare::start_ms).
     pub start_ms: u64,
     /// The source group, from which the slots migrate.
@@ -96,8 +100,9 @@ pub struct AcquireSlots {
     pub slots: SlotSet,
     /// The source group's version. All later changes in the destination group get higher versions.
     pub version: u64,
-    /// The source group's namespace epoch. The command is rejected with [`Rejection::Aborted`] if this group
-    /// has another, because the slots would return to older settings, or miss a deletion.
+    /// The source group's namespace epoch. The command is rejected with [`Rejection::Aborted`] if this
+    /// group's epoch differs, because the slots would return to older namespace settings, or miss the
+    /// deletion of a namespace.
     pub namespace_epoch: u64,
     /// The source group's [`TtlMap::expired_requests_until_ms`]. Without it, this group would execute a late
     /// copy of a request whose idempotency record has expired in the source.
@@ -217,9 +222,10 @@ impl ReplicatedCommand for Import {
 
     fn growth(&self) -> Growth {
         match &self.keys[..] {
-            // An exact restore must be able to delete keys while memory is full.
+            // A restore that also removes the keys which are not in the backup must be able to delete them
+            // while memory is full.
             keys if keys.iter().all(|copied| copied.entry.is_none()) => Growth::None,
-            // A staged value already counts as memory.
+            // The value has already arrived in chunks, and its memory is already counted.
             [copied] if copied.staged_id().is_some() => Growth::Metadata,
             _ => Growth::Data,
         }

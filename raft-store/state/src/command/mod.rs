@@ -1,11 +1,13 @@
-//! The commands of the replicated state machine.
+//! The commands of the replicated state machine. Each kind of command is a struct in one of the submodules,
+//! with its encoding and its effect on the map. The `commands!` list below generates the `Command` enum
+//! from them, and `CommandBatch` packs commands into a Raft log entry.
 //!
-//! A command is pure data. Its result depends only on the map, the group time and the command itself, so all
-//! replicas that apply the same log reach the same state.
+//! A command is pure data. Its result depends only on the map, the group time and the command itself, so
+//! all replicas that apply the same log reach the same state.
 //!
-//! The length and media type of a value are validated at apply time, in case a protocol adapter missed them,
-//! and a violation yields a [`Rejection`]. Every command that can be encoded can therefore be applied: no
-//! client can append a log entry that crashes the replicas.
+//! The length and media type of a value are validated at apply time, in case the HTTP or Redis layer missed
+//! them, and a violation yields a [`Rejection`]. Every command that can be encoded can therefore be
+//! applied: no client can append a log entry that crashes the replicas.
 
 mod append;
 mod apply_staged;
@@ -138,7 +140,7 @@ commands! {
     Txn,
     /// Return the entry of a key, within a transaction.
     Get,
-    /// Assign a version that orders a transaction's messages.
+    /// Assign a version by which the Pub/Sub messages of a transaction are ordered.
     NextVersion,
     /// Set a key's TTL, subject to a condition on its current one.
     Expire,
@@ -220,7 +222,7 @@ commands! {
     Import,
     /// Advance the version counter past any versions that lost log entries may have used.
     SkipVersions,
-    /// Marks the entry after which every replica hashes its state.
+    /// Mark the log entry after which every replica hashes its state, for a consistency check.
     Verify,
     /// Settle the outcome of a proposal whose reply was lost.
     Recover,

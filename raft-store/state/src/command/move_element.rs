@@ -49,8 +49,8 @@ impl MoveElement {
         Some(((self.to.clone(), condition), push))
     }
 
-    /// Returns the command that reads the element if the move rotates a list, which means that both keys are
-    /// the same.
+    /// If both keys are the same, the move rotates a list. Returns the command that reads the element to
+    /// rotate without removing it, or `None` for any other move.
     fn peek_command(&self) -> Option<Command> {
         if self.from != self.to {
             return None;
@@ -65,7 +65,8 @@ impl MoveElement {
         Some(Command::OnCollection(OnCollection { key: self.from.clone(), call }))
     }
 
-    /// Returns the first step of the move. Its reply is the reply of the move.
+    /// Returns the first of the commands that make up the move: the pop, or the read if the move rotates a
+    /// list. Its reply is the reply of the move.
     pub fn first_step(&self) -> Command {
         self.peek_command().unwrap_or_else(|| self.pop_command())
     }
@@ -87,7 +88,8 @@ impl MoveElement {
         };
         let steps = self.remaining_steps(&reply);
         if steps.len() > 1 {
-            // The pop of a rotation charges for the element, which is in the reply only once.
+            // A rotation charges the budget for the element twice, in the read and in the pop, but the
+            // reply contains it only once. The charge of the read is therefore undone.
             map.budget = budget;
         }
         for step in steps {

@@ -24,7 +24,7 @@ pub struct MoveMember {
 }
 
 impl MoveMember {
-    /// Returns the reply of the command, which is also that of its first step.
+    /// Returns the reply of the command. It equals the reply of the `srem` with which the move begins.
     pub fn reply(is_member: bool) -> Reply {
         Reply::Collection(CollectionReply::Int(is_member.into()).encode())
     }
@@ -45,7 +45,7 @@ impl ReplicatedCommand for MoveMember {
     const NAME: &str = "move-member";
 
     fn growth(&self) -> Growth {
-        // The member only changes sets, so Redis allows this when memory is full.
+        // The member only moves from one set to another, so Redis allows this command when memory is full.
         Growth::Metadata
     }
 

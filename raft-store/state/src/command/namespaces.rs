@@ -1,4 +1,8 @@
-//! `set-namespaces`, and the namespaces that other commands use.
+//! `set-namespaces`: updates a group's copy of the namespace table, which the meta group maintains. Every
+//! change of that table increases its *epoch*.
+//!
+//! This file also finds the namespaces that any other command uses, so that the leader can refuse a command
+//! whose sender has a different view of one of them.
 
 use bytes::Bytes;
 use quorate_primitives::codec::Decoder;
@@ -8,14 +12,15 @@ use serde::{Deserialize, Serialize};
 use super::{Command, Rejection, ReplicatedCommand, Reply};
 use crate::map::{NamespaceTable, TtlMap, client_namespace};
 
-/// Replace the group's namespaces, and remove the keys of the deleted ones. Other keys keep their expiry
-/// times until they are next written. An older table is a no-op, so any node may send its own at any time.
+/// Replace the group's namespaces, and remove the keys of the deleted ones. If a TTL policy has changed,
+/// existing keys keep their expiry times until they are next written. A table that is not newer than the
+/// group's is ignored, so any node may send its own at any time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetNamespaces(pub Box<NamespaceTable>);
 
 impl SetNamespaces {
-    /// Returns the epoch of the table, if encoded commands begin with this command. Senders do not mix it
-    /// with others.
+    /// Returns the epoch of the table, if these encoded commands begin with a `SetNamespaces`. Checking the
+    /// first command is enough, because senders never batch this command with others.
     #[inline]
     pub fn epoch_of(commands: &Bytes) -> Option<u64> {
         if commands.first() != Some(&Self::TAG) {
@@ -38,8 +43,8 @@ impl ReplicatedCommand for SetNamespaces {
 }
 
 impl Command {
-    /// Visits the namespaces that a client has named in this command. One may be visited several times. The
-    /// commit of a prepared transaction has none, because it must never be refused.
+    /// Visits the namespaces that a client has named in this command, possibly several times each. The
+    /// command that commits a prepared transaction visits none, because it must never be refused.
     #[inline]
     pub fn for_each_namespace(&self, mut visit: impl FnMut(NamespaceId)) {
         match self {

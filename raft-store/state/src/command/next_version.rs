@@ -1,4 +1,6 @@
-//! `next-version`: gives a transaction its position in the commit order.
+//! `next-version`: gives a transaction its position in the commit order. The Redis server adds this command
+//! to a transaction that publishes Pub/Sub messages, and uses the returned version to deliver the messages
+//! in commit order.
 
 use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};

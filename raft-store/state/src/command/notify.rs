@@ -1,4 +1,8 @@
 //! `notify`: carries the keyspace events of a dry run to the transaction that commits its result.
+//!
+//! A script runs as a *dry run*, on a copy of its keys on one node, and the commit may then write only the
+//! resulting values. Those writes would emit the wrong events, such as `set` for an `INCR`. The commit
+//! therefore includes the original events in this command.
 
 use std::borrow::Cow;
 

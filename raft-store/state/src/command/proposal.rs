@@ -1,7 +1,9 @@
 //! Proposal ids, and `recover`, which finds out whether a proposal was applied.
 //!
-//! A node tags the commands that it sends to a group. The group keeps their replies until the node
-//! acknowledges them, so a node that loses a reply can ask for it instead of executing the commands twice.
+//! A *proposal* is one attempt of a node to execute some commands in a group. The node, called the
+//! *sender*, tags the commands with a proposal id. The group keeps their replies until the sender
+//! acknowledges them in the tag of a later proposal. A sender that loses a reply, for example in a leader
+//! change, can therefore request it with `recover` instead of executing the commands twice.
 
 use std::ops::Range;
 
@@ -12,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::TtlMap;
 
-/// One run of a node's process.
+/// The process that has sent a proposal. A node that restarts is a new sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Sender {
     /// The node that accepted the commands from a client.
@@ -37,7 +39,8 @@ pub struct ProposalTag {
     pub id: ProposalId,
     /// Acknowledges all lower sequence numbers. It is at most the proposal's own.
     pub acknowledged_below: u64,
-    /// Acknowledges proposals that overtook a slow one, such as a write that waits for a lock.
+    /// Acknowledges single proposals from `acknowledged_below` on. They have finished while an earlier one
+    /// is still waiting, for example for a lock.
     pub acknowledged: Vec<u64>,
 }
 
@@ -48,8 +51,8 @@ pub struct TaggedProposal {
     pub tag: ProposalTag,
     /// The positions of the commands in their batch. There is at least one.
     pub commands: Range<usize>,
-    /// If the proposal joins independent requests: where each one after the first begins, counted from the
-    /// proposal's first command, in ascending order.
+    /// A proposal may combine several independent requests. These are the positions at which the second and
+    /// each later request begin, counted from the proposal's first command, in ascending order.
     pub request_starts: Vec<u32>,
 }
 
@@ -67,7 +70,8 @@ impl TaggedProposal {
     }
 }
 
-/// A flag of an encoded proposal: its sender differs from the previous one, and follows.
+/// A flag of an encoded proposal: its sender differs from that of the previous proposal, and is encoded
+/// after the flags.
 const HAS_SENDER: u8 = 1;
 /// A flag of an encoded proposal: it ends with the starts of its requests.
 const HAS_REQUESTS: u8 = 2;

@@ -41,7 +41,8 @@ pub enum Reply {
     Found(Option<Box<Entry>>),
     /// The value that the bit had before `SETBIT`.
     Bit(bool),
-    /// The length of the current value in bytes, or 0 if the key is absent. Nothing changed.
+    /// The length of the current value in bytes, or 0 if the key is absent. No key changed. `NextVersion`
+    /// and `Stage` also use this variant, to return a version and a number of chunks.
     Length(u64),
     /// Whether the transaction committed. The outcome is final.
     Decided(bool),
@@ -49,7 +50,8 @@ pub enum Reply {
     Collection(Bytes),
     /// The group's slot ownership changed. Contains the new epoch.
     Reassigned(u64),
-    /// The encoded [`Replies`] of a proposal that was applied earlier, or the result of a delegated one.
+    /// The reply to a `Recover`: the encoded [`Replies`] of a proposal that was applied earlier, or the
+    /// result that a `Delegated` command has stored for it.
     Recovered(Bytes),
     /// The encoded [`IdempotencyRecord`](super::IdempotencyRecord) of an idempotent request, which was
     /// executed now or earlier.
@@ -72,8 +74,8 @@ pub struct Written {
     pub created: bool,
     /// The group time when the key expires (ms), or `None` if it never expires.
     pub expiry_time: Option<u64>,
-    /// The new value, for commands that compute one (`Incr`, `IncrFloat`). `Append` returns only the new
-    /// length, in `len`.
+    /// The new value, for commands that compute one (`Incr`, `IncrFloat`, `AcquireLock`). `Append` returns
+    /// only the new length, in `len`.
     pub value: Option<Bytes>,
     /// The length of the new value in bytes.
     pub len: u64,

@@ -28,8 +28,8 @@ pub struct Set {
 }
 
 impl Set {
-    /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the stamp of
-    /// the visible entry, if there is one.
+    /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the
+    /// version and the times of the key's entry, unless the key is absent or expired.
     pub(crate) fn change(&self, current: Option<Stamp>, expiry_time: Option<u64>, now_ms: u64) -> Change<'_> {
         let change =
             Change::new(&self.content, RecordValue::Borrowed(&self.value), current, expiry_time, now_ms);
@@ -109,7 +109,7 @@ impl ReplicatedCommand for Set {
     const NAME: &str = "set";
 
     fn growth(&self) -> Growth {
-        // A staged value already counts as memory.
+        // A staged value has already arrived in chunks, and its memory is already counted.
         if self.content.staged_id().is_some() { Growth::Metadata } else { Growth::Data }
     }
 

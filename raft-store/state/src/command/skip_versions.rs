@@ -9,7 +9,8 @@ use crate::map::TtlMap;
 /// After a skip, the version counter resumes at a multiple of this. Thousands of skips still fit into an
 /// integer that JSON represents exactly.
 const STEP: u64 = 1 << 40;
-/// An upper bound on lost versions: far more changes than a group makes between two syncs.
+/// An upper limit for the number of versions that lost entries may have assigned. It is far more changes
+/// than a group makes between two syncs of its log.
 const LOST_MAX: u64 = 1 << 32;
 
 /// Skip versions after a majority of the group lost entries, through a power loss or permanently. Clients may

@@ -1,4 +1,8 @@
 //! `stage`: adds one chunk to a staged value, which a later command writes to a key.
+//!
+//! A value that is too large for one log entry is sent as a sequence of these commands. The group collects
+//! the chunks under the ID of the transfer, where clients cannot see them. One small command then writes
+//! the complete value atomically.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_value};
@@ -21,14 +25,14 @@ pub struct Stage {
     pub id: TxnId,
     /// The number of chunks before this one.
     pub sequence: u64,
-    /// What the chunks carry. Only the first chunk says it.
+    /// Describes the value that the chunks carry. Only the first chunk has this field.
     pub start: Option<StageStart>,
     /// The chunk to add.
     pub chunk: Bytes,
 }
 
-/// What the chunks of a staged value carry. If the base of changes is missing, the first chunk is rejected
-/// with [`Rejection::Aborted`].
+/// What the chunks of a staged value carry: a whole value, or the changes to a value that the group already
+/// has. If the group does not have that value, the first chunk is rejected with [`Rejection::Aborted`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StageStart {
     /// A whole value, which is validated and may therefore come from outside the cluster.
@@ -37,9 +41,9 @@ pub enum StageStart {
         /// memory.
         bytes: u64,
     },
-    /// A whole value of an import or a mirror. Its sender may stop at any chunk, so the chunks count towards
-    /// its namespace. A chunk that exceeds the quota is rejected with [`Rejection::OverBudget`], and drops
-    /// the value.
+    /// A whole value of an import or a mirror. Such a sender may stop at any chunk, so the chunks already
+    /// count towards the quota of the key's namespace. A chunk that exceeds the quota is rejected with
+    /// [`Rejection::OverBudget`], and drops the value.
     Imported {
         /// As for [`Self::Value`].
         bytes: u64,

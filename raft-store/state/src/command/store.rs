@@ -59,7 +59,8 @@ impl StoreQuery {
         }
     }
 
-    /// Computes the result. The work is charged before it is done.
+    /// Computes the result. The work is charged to the budget in advance, so a query that is too costly
+    /// fails before it has taken any time.
     pub(crate) fn evaluate(
         &self,
         sources: &[Collection],
@@ -112,7 +113,8 @@ fn range<'a>(
 impl Store {
     /// Returns copy-on-write clones of the sources.
     fn read_sources(&self, map: &TtlMap) -> Result<Vec<Collection>, Rejection> {
-        // Ownership comes first, so that a command with an outdated route is retried whatever the types are.
+        // Check the ownership of all sources before their types. A command that was sent to the wrong group
+        // must get `NotOwner` and be retried, instead of failing with a type error.
         let admit = |key| map.admit(KeyLocation::of(key), Condition::None);
         let found = self.sources.iter().map(admit).collect::<Result<Vec<_>, Rejection>>()?;
         let mut sources = Vec::with_capacity(found.len());

@@ -74,11 +74,12 @@ impl ValueEdit {
         }
     }
 
-    /// Returns the padded value. It may have been taken out of the map, so the caller must write it, with a
-    /// valid content type. Everything else that could make that write fail is checked first.
+    /// Returns the value, padded with zeros to its new length. A large value is moved out of the map, so
+    /// the caller must write it back, with a valid content type. Everything else that could make that write
+    /// fail is checked before the value is moved.
     ///
-    /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to the
-    /// budget.
+    /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to
+    /// the budget.
     pub(super) fn take(
         &mut self,
         map: &mut TtlMap,
@@ -125,8 +126,8 @@ impl ValueEdit {
     }
 }
 
-/// Returns whether the characters that touch a range are valid. Checking all text would take time for each
-/// small edit.
+/// Returns whether the characters that overlap or border a range are valid UTF-8. Checking the whole value
+/// instead would make a small edit of a long text slow.
 fn is_utf8_around(bytes: &[u8], range: Range<usize>) -> bool {
     const CHAR_BYTES_MAX: usize = 4;
     let is_continuation = |byte: &&u8| **byte & 0xc0 == 0x80;

@@ -2,6 +2,10 @@
 //!
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
 //! others. The commands share one [`crate::reply_budget::ReplyBudget`].
+//!
+//! A `Txn` has two more uses. It commits a *dry run*, in which a node has executed a script or commands on
+//! a copy of their keys, and then watches the versions that it read. Inside a `Prepare`, it is one group's
+//! *share* (its part) of a cross-group transaction.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::key::Key;
@@ -33,15 +37,20 @@ pub struct Txn {
     pub watched: Vec<(Key, Condition)>,
     /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
-    /// Set if the commands commit a [dry run](crate::map::DryRun): the namespace epoch whose TTL policies it
-    /// has applied. A dry run has measured its work on the watched versions and kept it within the budget, so
-    /// the estimate is not checked.
+    /// Set if the commands commit a [dry run](crate::map::DryRun). Contains the namespace epoch whose TTL
+    /// policies the dry run has applied.
+    ///
+    /// The estimated work of such a transaction is not checked. The dry run has measured the real work on
+    /// the watched versions, and has kept it within the limit.
     pub dry_run_epoch: Option<u64>,
-    /// Whether leaders may accept the transaction from their reserve if memory is full, as for a script with
-    /// the flag `allow-oom`. It has no effect when the transaction is applied.
+    /// Whether a leader whose memory is full may still accept the transaction, using its small memory
+    /// reserve. A script with the flag `allow-oom` sets this. It has no effect when the transaction is
+    /// applied.
     pub allows_oom: bool,
-    /// A prepared transaction without writes, whose lock has kept the fields of hashes from expiring since
-    /// they were read. It ends just before this one runs, and the fields that are due expire afterwards.
+    /// The ID of a read lock that this transaction releases. A script takes such a lock on its hashes, as a
+    /// prepared transaction without writes, so that their fields do not expire between its reads and its
+    /// commit. The lock is released just before this transaction runs, and the fields whose expiry time has
+    /// passed are removed only after it.
     pub unlocks: Option<TxnId>,
 }
 
@@ -63,7 +72,8 @@ impl Txn {
         self.watched.iter().map(|(key, _)| key).chain(commands)
     }
 
-    /// Returns the commands on the clients' keys, and the last command if it stores their result.
+    /// Splits off the last command if it is a `StoreResult`, which stores the idempotency record of the
+    /// transaction. The other commands are those on the clients' keys.
     pub(super) fn split_result(&self) -> (&[Command], Option<&StoreResult>) {
         match &self.commands[..] {
             [commands @ .., Command::StoreResult(store)] => (commands, Some(store)),
@@ -78,7 +88,8 @@ impl Txn {
         if let (_, Some(store)) = self.split_result() {
             store.check(map)?;
         }
-        // Otherwise a rename could delete its source without writing its destination.
+        // Every large value that a command refers to must have arrived completely. Otherwise the commit of
+        // a rename could delete its source without writing its destination.
         for id in self.commands.iter().filter_map(Command::staged_id) {
             map.staged.get(id)?;
         }

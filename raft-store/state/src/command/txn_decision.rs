@@ -1,4 +1,9 @@
-//! The steps of a cross-group commit that concern its outcome: `resolve`, `abort` and `forget`.
+//! The commands of a cross-group commit that concern its outcome: `resolve`, `abort` and `forget`.
+//!
+//! A cross-group transaction has committed once all of its *participants* (the groups of its keys) have
+//! prepared it. Normally its *coordinator*, the node that drives it, then notifies them. If that
+//! notification does not arrive, a *resolver* finds the outcome by sending `resolve` to every participant.
+//! A group keeps a record of each commit for such queries, until `forget` deletes it.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +32,11 @@ impl ReplicatedCommand for Resolve {
     }
 }
 
-/// Abort a transaction of which all participants may have prepared. Only its coordinator may send this, and
-/// only if it has not reported a commit.
+/// Abort a transaction although all of its participants may have prepared it. Only its coordinator may send
+/// this, and only if it has not reported a commit.
 ///
-/// - `Reply::Decided(false)`: it is aborted. No [`Resolve`] has found it prepared here, so no resolver can
-///   commit it.
+/// - `Reply::Decided(false)`: the transaction is aborted. No [`Resolve`] has found it prepared here, so no
+///   resolver can commit it.
 /// - [`Reply::Done`]: nothing has changed, and the transaction may have committed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abort {

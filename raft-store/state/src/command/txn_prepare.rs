@@ -1,4 +1,9 @@
-//! The steps of a cross-group commit that lock and unlock keys: `prepare` and `finish`.
+//! The commands of a cross-group commit that lock and unlock keys: `prepare` and `finish`.
+//!
+//! The coordinating node sends a `prepare` to each *participant*, which is a group that owns some of the
+//! keys. The group computes the results of its commands, keeps the new values as invisible *write intents*,
+//! and locks the keys. The transaction has committed once all participants have prepared. `finish` then
+//! applies the write intents, or drops them after an abort, and unlocks the keys.
 
 use bytes::Bytes;
 use quorate_primitives::GroupId;
@@ -26,8 +31,8 @@ pub(crate) fn txn_id(input: &mut Decoder) -> Result<TxnId, DecodeError> {
 }
 
 /// Compute the results of commands, and lock their keys. The transaction has committed once all its
-/// participants have applied this. The reply is what the commands return in that case. If it is a rejection,
-/// no key is locked.
+/// participants have applied this command. The reply contains the results that the commands have if the
+/// transaction commits. If the reply is a rejection, no key is locked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Prepare {
     /// The transaction ID.
@@ -35,25 +40,27 @@ pub struct Prepare {
     /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and
     /// never commits.
     pub participants: Vec<GroupId>,
-    /// This group's time in ms from before any participant was prepared. An earlier time is safe. The command
-    /// is rejected with [`Rejection::Aborted`] if it is too far in the past, because an abort record may have
-    /// expired since.
+    /// This group's time in ms, read before any participant was prepared. An earlier time is safe.
+    ///
+    /// The command is rejected with [`Rejection::Aborted`] if this time is too far in the past. The group
+    /// may have recorded an abort of the transaction, and that record may have expired since.
     pub start_ms: u64,
-    /// Whether the commands are independent commands of pipelines, which have a reply budget each. If in
-    /// total they exceed the budget of a log entry, the step is rejected with [`Rejection::OverBudget`], and
-    /// the sender splits them.
+    /// Whether the commands are independent commands from pipelines, each of which has a reply budget of
+    /// its own. If in total they exceed the budget of a log entry, the prepare is rejected with
+    /// [`Rejection::OverBudget`], and the sender splits the commands.
     pub is_pipeline: bool,
     /// The commands on this group's keys.
     pub txn: Txn,
 }
 
 impl Prepare {
-    /// Creates a prepare without participants. No group queries its outcome, so it is never too late.
+    /// Creates a prepare without participants, which only locks keys. No group queries its outcome, so it
+    /// needs no start time and is never rejected as too old.
     pub fn lock(id: TxnId, txn: Txn) -> Self {
         Self { id, participants: Vec::new(), start_ms: u64::MAX, is_pipeline: false, txn }
     }
 
-    /// Runs the commands on one budget.
+    /// Runs the commands as one transaction, in which they share one reply budget.
     fn run_together(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Reply {
         let (commands, store) = self.txn.split_result();
         let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
@@ -81,7 +88,8 @@ impl Prepare {
                 break;
             }
         }
-        // The work counts towards the log entry even if it is discarded.
+        // The replicas have done the work even if the prepare is now rejected, so it still counts towards
+        // the log entry's budget.
         map.budget = ReplyBudget::default();
         map.budget.record_work(work_bytes);
         map.budget.charge_growth(charged_bytes.min(ENTRY_BUDGET_BYTES))?;
@@ -98,8 +106,8 @@ impl ReplicatedCommand for Prepare {
         let can_commit = map.txns.check_can_commit(self.id, self.start_ms, map.time_ms());
         mutant!(AcceptLatePrepare => let can_commit = Ok(()));
         can_commit?;
-        // A share may have no keys. A group without slots may be about to be removed, and could then not be
-        // queried.
+        // A participant may have no keys in the transaction, so the check of the keys below is not enough.
+        // A group without slots may be about to be removed, and could then not be queried for the outcome.
         if map.owned().1.is_empty() {
             return Err(Rejection::NotOwner);
         }
@@ -138,8 +146,8 @@ pub struct Finish {
     pub commits: bool,
 }
 
-/// Returns whether encoded commands begin with a [`Finish`] or a [`Forget`]. Senders do not mix those with
-/// others.
+/// Returns whether these encoded commands begin with a [`Finish`] or a [`Forget`]. Checking the first
+/// command is enough, because senders never batch those two kinds with other commands.
 #[inline]
 pub fn is_cleanup(commands: &Bytes) -> bool {
     matches!(commands.first(), Some(&(Finish::TAG | Forget::TAG)))

@@ -1,5 +1,9 @@
-//! Upper limits for the work of commands, which are known before they run
-//! (`docs/design/resource-budgets.md`).
+//! Estimates the work of commands before they run (`docs/design/resource-budgets.md`).
+//!
+//! *Work* is the number of stored bytes that a command compares, copies or decompresses. Unlike CPU time,
+//! it is the same on every replica. A slow command delays the log on all replicas and cannot be stopped
+//! halfway, so the state machine uses these upper limits to reject a transaction that is too costly, or to
+//! postpone a command to a later log entry.
 //!
 //! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply
 //! budget, or because a command removes the elements that it visits.
@@ -45,13 +49,14 @@ impl Command {
         self.own_work_bytes(|_| 1) > 0
     }
 
-    /// Returns by how much the command can lengthen a pass over the values that it writes.
+    /// Returns by how much the command can increase the work of a later pass over a value that it writes.
     fn added_scan_bytes(&self, scan_bytes: impl Fn(&Key) -> usize) -> usize {
         match self {
             Self::Rename(rename) => scan_bytes(&rename.from),
             Self::Copy(copy) => scan_bytes(&copy.from),
             Self::OnCollection(on) if self.growth() == Growth::Data => added_by(&on.call),
-            // However long the element is, a search compares no more bytes of it than its own argument has.
+            // The moved element may be of any length, but a later search compares at most as many of its
+            // bytes as the search's own argument has. Only the fixed cost of an element is therefore added.
             Self::MoveElement(_) | Self::MoveMember(_) => ELEMENT_WORK_BYTES,
             Self::Store(_) => COMMAND_WORK_BYTES_MAX,
             _ => self.as_set().map_or(0, stored_scan_bytes),
@@ -123,11 +128,12 @@ impl TxnWork {
         work
     }
 
-    /// Checks that the commands may be applied from the log. One or two always may, however large their
-    /// values are.
+    /// Checks that the commands are cheap enough to be applied from the log. The two most expensive
+    /// commands are allowed in addition to the limit, so a list of one or two commands always passes,
+    /// however large their values are.
     ///
     /// # Errors
-    /// [`Rejection::TooCostly`] if they may not.
+    /// [`Rejection::TooCostly`] if the commands could do too much work.
     pub(super) fn check(&self) -> Result<(), Rejection> {
         let allowed = WORK_BYTES_MAX.saturating_add(self.largest_bytes.saturating_mul(2));
         if self.total_bytes > allowed { Err(Rejection::TooCostly) } else { Ok(()) }

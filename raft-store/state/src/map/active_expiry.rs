@@ -1,8 +1,8 @@
-//! Active expiry: how many expired entries each applied log entry removes, and which.
+//! Active expiry: how many expired keys each applied log entry removes, and which.
 //!
-//! Expired entries are invisible immediately but are removed incrementally, so that no log entry is slow to
+//! Expired keys are invisible immediately but are removed incrementally, so that no log entry is slow to
 //! apply. Both the number and the choice depend only on the replicated state, not on when a replica applies
-//! the entry. Entries are removed in the order (expiry time, slot, hash, key).
+//! the log entry. Keys are removed in the order (expiry time, slot, hash, key).
 //!
 //! With a backlog of `p` expired keys, a log entry of `c` commands removes:
 //!
@@ -11,9 +11,10 @@
 //!     + min(p / EXPIRED_PENDING_SHARE, EXPIRED_PENDING_REMOVED_MAX)
 //! ```
 //!
-//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks by a
-//! fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 entries,
-//! including ticks.
+//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks by
+//! a fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 log
+//! entries. That includes *ticks*, the log entries without commands with which the leader advances group
+//! time.
 
 use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
@@ -59,7 +60,9 @@ fn remove_expired_item(
     let key = keyspace.slots().table(slot).and_then(|table| {
         let is_unlocked = |key: &KeyRef<'_>| txns.key_lock(KeyLocation { slot, hash, key: *key }).is_none();
         table.key_expiring_at(hash, item.expiry_time_ms()).filter(is_unlocked).or_else(|| {
-            // A locked key has the same hash and expiry time, so look for the unlocked one.
+            // An item of the index contains no key, only a hash and an expiry time. The first key that
+            // matches them is locked by a transaction, so the item belongs to another, unlocked key with
+            // the same two values.
             let same = table.iter_from(hash).map(|found| found.record);
             let mut same = same.take_while(|record| hash_of(record.key) == hash);
             let has_same_expiry_time =

@@ -1,4 +1,8 @@
-//! Applies command batches to the map, and provides the steps of commands that involve several of its parts.
+//! Applies command batches to the map. `TtlMap::apply` is the entry point for each committed log entry.
+//!
+//! This file also has the building blocks that commands share. A typical command calls `admit`, which
+//! checks the slot's ownership and the precondition and returns the key's current entry, and then `write`,
+//! which stores the new entry with a new version.
 //!
 //! Everything here depends only on the replicated state and the batch, so the result is the same on every
 //! replica, whether or not it was restored from a snapshot.
@@ -37,8 +41,8 @@ pub(crate) struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Creates the change that writes a value at group time `now_ms`. `current` is the stamp of the key's
-    /// visible entry, whose creation time is kept.
+    /// Creates the change that writes a value at group time `now_ms`. `current` is the stamp (the version
+    /// and the times) of the key's visible entry, whose creation time is kept.
     pub(crate) fn new(
         content: &'a Content,
         value: RecordValue<'a>,
@@ -114,7 +118,8 @@ impl TtlMap {
         self.txns.purge_aborts(now_ms);
     }
 
-    /// Returns the work of the last log entry plus the stored data that it copied, in bytes.
+    /// Returns a measure of how long the last log entry took to apply: the stored bytes that its commands
+    /// processed, plus those that they copied.
     pub fn last_entry_bytes(&self) -> usize {
         self.last_entry_bytes
     }
@@ -147,8 +152,8 @@ impl TtlMap {
         replies
     }
 
-    /// Returns whether a key meets a condition now. It does not if the group does not own the slot, or if
-    /// the removal of due fields is about to change it.
+    /// Returns whether a key meets a condition now. Returns `false` if the group does not own the slot, or
+    /// if the key is a hash with expired fields, whose removal is about to change its version.
     pub fn meets(&self, key: &Key, condition: Condition) -> bool {
         self.admit(KeyLocation::of(key), condition).is_ok()
             && self.view().fields_due_since(key.into(), 0).is_none()
@@ -254,8 +259,9 @@ impl TtlMap {
         )
     }
 
-    /// Commits or aborts a prepared transaction, and unlocks its keys and slots. An abort also drops the keys
-    /// staged for it.
+    /// Commits or aborts a prepared transaction, and unlocks its keys and slots. If `id` is that of an
+    /// incoming slot migration or of a large value's transfer, an abort drops the data that has arrived so
+    /// far.
     pub(crate) fn finish_txn(&mut self, id: TxnId, commits: bool) {
         self.staged.finish(id, commits, &mut self.keyspace);
         if commits {

@@ -1,4 +1,9 @@
-//! Checkpoints: frozen views in which the prepared transactions are finished, for backups.
+//! Checkpoints: the frozen views from which a backup reads.
+//!
+//! A backup must contain all writes of a cross-group transaction or none. A transaction may have committed
+//! while it is still only prepared in this group, so its writes are not in the map yet. The backup
+//! therefore finishes each prepared transaction in its own copy of the map, with the outcome that it has
+//! determined from all groups.
 
 use super::{OverdueTxn, TtlMap};
 use crate::command::TxnId;
@@ -9,9 +14,11 @@ impl TtlMap {
         self.txns.overdue(u64::MAX)
     }
 
-    /// Finishes the prepared transactions in a [frozen view](Self::frozen_view): it applies those that have
-    /// committed, and drops the others. Also returns a version such that every entry that becomes visible
-    /// later has a higher one. The next incremental backup contains the entries above that version.
+    /// Converts a [frozen view](Self::frozen_view) into a checkpoint: applies the prepared transactions for
+    /// which `has_committed` is true, and drops the others.
+    ///
+    /// Also returns the version up to which the checkpoint is complete: every entry that becomes visible
+    /// later has a higher version. The next incremental backup contains the entries above that version.
     pub fn into_checkpoint(mut self, has_committed: impl Fn(TxnId) -> bool) -> (Self, u64) {
         let mut complete_up_to = self.keyspace.version();
         let mut undecided = Vec::new();
@@ -25,7 +32,8 @@ impl TtlMap {
                 _ => {}
             }
         }
-        // These transactions may still commit, with the versions that they have reserved.
+        // The remaining transactions may still commit, with the versions that they have reserved. The
+        // checkpoint is therefore complete only below the lowest of those versions.
         for intent in self.txns.locked_keys().filter_map(|(_, intent)| intent) {
             complete_up_to = complete_up_to.min(intent.version.saturating_sub(1));
         }

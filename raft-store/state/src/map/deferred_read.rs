@@ -1,5 +1,11 @@
-//! Heavy reads, which return a copy-on-write clone of their value, so that the reader can do the work without
-//! the map's lock. Commands in the log never defer their reads, so nothing here affects the replicated state.
+//! The read path for clients' reads, which keeps expensive work out from under the map's lock.
+//!
+//! A read is *heavy* if it would process much of a large collection, or decompress a long string. Such a
+//! read is *deferred*: `get_or_defer` returns a cheap copy-on-write clone of the value, and for a
+//! collection a `DeferredRead` that describes the remaining work. The caller finishes the read with the
+//! methods of `Entry` below, after it has released the lock. `get_many` does the same for a batch of keys.
+//!
+//! Commands in the log never defer their reads, so deferring does not affect the replicated state.
 
 use std::borrow::Borrow;
 
@@ -19,14 +25,16 @@ use crate::reply_budget::ReplyBudget;
 /// The first byte of an encoded [`DeferredRead`]. No encoded [`CollectionReply`] begins with it.
 const DEFERRED: u8 = u8::MAX;
 
-/// The work that remains of a [`ValuePart::Call`]. It takes the place of the reply in the entry's value.
+/// The work that remains of a deferred [`ValuePart::Call`]. It is encoded into the entry's value, where the
+/// reply would otherwise be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeferredRead {
     /// The command must be executed on the entry's collection.
     Call,
     /// The reply consists of these elements of the entry's collection, which was read from this key.
     Range(Key, Selection),
-    /// The reply must be fetched piece by piece. The entry has no elements.
+    /// The collection has stayed on another node, from which the reply must be fetched piece by piece. The
+    /// entry has no elements.
     Remote(ViewHandle),
 }
 
@@ -69,8 +77,8 @@ impl<K: Borrow<Key>> KeyRead for (K, ValuePart) {
 }
 
 impl TtlMap {
-    /// Returns the work of one pass over the value of a key, in bytes. Only a compressed string needs such a
-    /// pass.
+    /// Returns the work of one pass over the value of a key, in bytes. A string counts only if it is
+    /// compressed, because a command must then decompress all of it.
     pub(crate) fn scan_bytes(&self, key: &Key) -> usize {
         let Some(found) = self.view().visible(KeyLocation::of(key)) else { return 0 };
         match found.collection() {
@@ -100,10 +108,11 @@ impl TtlMap {
         self.view().look_up(at, |found| read_or_defer(found, key, part))
     }
 
-    /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's position
-    /// to `on_result`. Stops when that returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the
-    /// results exceed `bytes_max`, but executes at least one. This is faster than single lookups because of
-    /// prefetching.
+    /// Executes `reads` in order, like [`Self::get_or_defer`], and passes each result with its key's
+    /// position to `on_result`. This is faster than single lookups because of prefetching.
+    ///
+    /// Stops early when `on_result` returns `false`, after [`READ_WORK_BYTES_MAX`] of work, or before the
+    /// results exceed `bytes_max`. At least one read is always executed.
     #[inline]
     pub fn get_many<R: KeyRead>(
         &self,
@@ -148,8 +157,9 @@ impl TtlMap {
         }
     }
 
-    /// Prefetches up to [`PREFETCH_BATCH`] keys, and replaces `locations` with theirs. Leaves it empty if
-    /// they are too few or the map is too small for that to pay off.
+    /// Prefetches up to [`PREFETCH_BATCH`] keys into the CPU's cache, and fills `locations` with their
+    /// slots and hashes. Leaves `locations` empty if there are too few keys, or the map is too small, for
+    /// prefetching to pay off.
     pub(super) fn locate<'k>(
         &self,
         keys: impl ExactSizeIterator<Item = Option<&'k Key>>,
@@ -253,8 +263,9 @@ impl Entry {
         }
     }
 
-    /// Returns the size of an entry from this node's own map, for limiting a batch of reads. The pages of a
-    /// large collection are shared with the map, so it has a fixed size.
+    /// Returns the size of an entry from this node's own map, for limiting a batch of reads. A large
+    /// collection shares its pages with the map and takes little extra memory, so it counts with a fixed
+    /// size.
     #[inline]
     pub fn unshared_bytes(&self) -> usize {
         match &self.content {

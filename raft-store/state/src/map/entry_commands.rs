@@ -1,7 +1,11 @@
-//! Decides for each command of a log entry whether it is applied now, and keeps the replies for its sender.
+//! The loop over the commands of one log entry. It decides for each command whether it is applied now, and
+//! keeps the replies for the node that sent it.
 //!
-//! A command is rejected without an effect if its proposal must not be applied, if the entry has used up its
-//! budget, or if its keys are locked. Its sender then sends it again.
+//! A log entry combines *proposals*, each of which is one attempt of a node (the *sender*) to execute some
+//! commands. A command is rejected without an effect in three cases: the group refuses its proposal,
+//! earlier commands have used up the entry's budget, or a transaction has locked its keys. The sender then
+//! sends the command again. To keep the order of a client's commands, the later commands of the same
+//! request are rejected with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +26,13 @@ pub(super) struct AppliedCommands {
     pub(super) weight: usize,
 }
 
-/// What the commands of a log entry have used so far.
+/// What the commands of a log entry have used so far: the stored data that they have copied, and their
+/// *work*, which is the stored bytes that they have processed.
 ///
-/// Each command has a budget of its own, so that one client cannot make the command of another fail. This one
-/// limits their sum: all key commands after the one that fills it are retried in a later entry, in order.
-/// Once its work is used up, only the expensive commands are.
+/// Each command has a reply budget of its own, so that one client cannot make the command of another fail.
+/// The entry's budget limits the sum. Once the limit on copied data is reached, all further commands on
+/// keys are retried in a later entry, in order. Once the limit on work is reached, only the expensive
+/// commands are retried.
 #[derive(Debug, Default)]
 struct EntryBudget {
     /// The stored data that the commands have copied.
@@ -46,15 +52,16 @@ impl EntryBudget {
     }
 }
 
-/// The commands of a log entry that their senders will retry. Later commands of the same sender must not
-/// overtake them.
+/// Remembers which commands of a log entry were rejected and will be retried by their senders. Later
+/// commands of the same request must not overtake them, and are rejected too.
 #[derive(Debug, Default)]
 struct Retried {
-    /// The end of the latest request with such a command, and the rejection. The rest of that request is
-    /// retried too.
+    /// For the latest request that has a retried command: the position after its last command, and the
+    /// rejection. The remaining commands of that request get the same rejection.
     request: Option<(usize, Rejection)>,
-    /// The keys of such commands that belong to no proposal, as in `async` namespaces. Their sender is
-    /// unknown, so they keep only the order of each key, as in `MSET a 1 b 1; INCR a`.
+    /// The keys of retried commands that belong to no proposal, as in `async` namespaces. The request of
+    /// such a command is unknown, so only the order of the commands on each key is kept. For example, in
+    /// `MSET a 1 b 1; INCR a`, the `INCR` is retried if the `MSET` is.
     keys: BTreeMap<Key, Rejection>,
 }
 
@@ -125,8 +132,9 @@ impl TtlMap {
         AppliedCommands { replies, weight }
     }
 
-    /// Admits the proposals of a log entry to their senders' sessions. Returns the positions of the commands
-    /// that must not be applied.
+    /// Registers the proposals of a log entry in their senders' sessions, where the group keeps their
+    /// replies. Returns the positions of the commands whose proposals are refused, for example because the
+    /// sender has already learned that they were not applied.
     pub(super) fn admit_proposals(&mut self, proposals: &[TaggedProposal]) -> BTreeSet<usize> {
         let now_ms = self.keyspace.time_ms();
         let mut refused = BTreeSet::new();
@@ -138,8 +146,9 @@ impl TtlMap {
         refused
     }
 
-    /// Readies the keys of a command of a log entry. Returns `false` if it must be retried, because they are
-    /// locked or have more due fields than `field_budget`.
+    /// Prepares the keys of a command: releases the read lock that its transaction names, if any, and
+    /// removes their expired hash fields. Returns `false` if the command must be retried, because its keys
+    /// are locked or have more expired fields than `field_budget` allows to remove.
     fn ready_keys(&mut self, command: &Command, field_budget: &mut usize) -> bool {
         if let Some(lock) = command.txn().and_then(|txn| txn.unlocks).filter(|id| self.txns.is_prepared(*id))
         {

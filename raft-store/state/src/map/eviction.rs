@@ -1,4 +1,8 @@
-//! Eviction: enumerating candidates and removing victims.
+//! The map's part of eviction: listing candidates and removing victims.
+//!
+//! The leader samples candidates from its own replica, chooses the victims by the eviction policy, and
+//! proposes an `Evict` command. Every replica then removes the same entries when it applies that command.
+//! The policy itself is in the group crate.
 
 use std::ops::Range;
 
@@ -60,12 +64,14 @@ impl TtlMap {
     }
 }
 
-/// The iterator of [`KeyView::eviction_candidates`]. A full cache runs it for several keys for each write. A
-/// chain of iterator adapters would copy each decoded record several times.
+/// The iterator of [`KeyView::eviction_candidates`]. It is written by hand for speed: a full cache samples
+/// several keys for each write, and a chain of iterator adapters would copy each decoded record several
+/// times.
 struct Candidates<'a> {
     view: KeyView<'a>,
     namespace: Option<NamespaceId>,
-    /// The slots that follow the current one. They count beyond the last slot, and wrap around when used.
+    /// The slots that follow the current one. The range extends beyond the last slot, and each number is
+    /// taken modulo the number of slots, so that the iteration wraps around.
     later_slots: Range<Slot>,
     slot: Slot,
     /// The current slot's entries with a smaller hash are skipped.
@@ -115,7 +121,8 @@ impl Iterator for Candidates<'_> {
                 continue;
             };
 
-            // `read` is inlined, so the fields that a candidate does not have cost nothing.
+            // `Record::read` is inlined here, so the compiler skips building the fields that a candidate
+            // does not need.
             let record = Record::read(leaf.encoded(at)).expect("a page contains only valid records");
             if self.namespace.is_none_or(|namespace| namespace == record.key.namespace)
                 && self.view.may_be_evicted(record.key)
@@ -148,8 +155,8 @@ impl<'a> KeyView<'a> {
     }
 
     /// Iterates over eviction candidates from the expiry index, which finds the keys with an expiry time
-    /// however few they are. Looks up all items if there are at most `probes`, and otherwise that many, which
-    /// `random` selects. Candidates may repeat.
+    /// however few they are. If the index has at most `probes` items, all of them are looked up. Otherwise
+    /// `random` selects `probes` items. Candidates may repeat.
     pub fn expiring_candidates(
         self,
         probes: usize,

@@ -1,11 +1,14 @@
-//! The expiry index: all entries with an expiry time, ordered by expiry time, slot and hash. Ties are broken
-//! by key, which only the slot's table knows.
+//! The expiry index: all entries with an expiry time, ordered by expiry time, slot and hash. The map uses
+//! it to find the expired keys to remove, and the next time at which a key expires.
 //!
-//! The index has exactly one item per stored entry with an expiry time, so it can be rebuilt and is not part
-//! of a snapshot. Entries with the same expiry time, slot and hash have equal items, one each.
+//! To save memory, an item does not contain its key, which is looked up in the slot's table by hash and
+//! expiry time. Entries with the same expiry time, slot and hash have equal items, one each. The index has
+//! exactly one item per stored entry with an expiry time, except while a transaction has locked the key. It
+//! can therefore be rebuilt, and is not part of a snapshot.
 //!
-//! Items are stored in sorted runs of limited length. A run grows and shrinks in small steps to keep unused
-//! capacity low. Expiry times that arrive in order, as with a uniform TTL, fill the runs completely.
+//! Items are stored in *runs*, which are sorted vectors of limited length. A run grows and shrinks in small
+//! steps to keep unused capacity low. Expiry times that arrive in order, as with a uniform TTL, fill the
+//! runs completely.
 
 use std::collections::VecDeque;
 
@@ -82,7 +85,8 @@ impl ExpiryIndex {
         self.runs.front().map(|run| run.first.expiry_time_ms())
     }
 
-    /// Returns how many entries are expired at `now_ms`. Each fully expired run costs one step.
+    /// Returns how many entries are expired at `now_ms`. A run that has expired completely is counted
+    /// without reading its items.
     pub(crate) fn count_expired(&self, now_ms: u64) -> usize {
         let mut counted = 0;
         for (at, run) in self.runs.iter().enumerate() {

@@ -1,9 +1,12 @@
-//! Fill leases for read-through caching, which prevent stale sets.
+//! Fill leases for read-through caching. They prevent a slow client from storing a value that it fetched
+//! from the origin before the key was last changed.
 //!
-//! A lease is an entry with an expiry time, stored under the same key in an internal namespace. Every write
-//! or delete of the key revokes it, even a delete of an absent key. A client that loaded the value earlier
-//! can then no longer store it, because its write is conditional on the lease (R. Nishtala et al., "Scaling
-//! Memcache at Facebook", NSDI 2013, section 3.2.1).
+//! A lease is the right to store one missing key. It is an entry with an expiry time, stored under the same
+//! key in an internal namespace. Every write or delete of the key revokes it, even a delete of an absent
+//! key. A client that fetched the value earlier can then no longer store it, because its write is
+//! conditional on the lease (R. Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, section 3.2.1).
+//!
+//! This file only revokes leases. The commands that use them are in `command/fill.rs`.
 
 use quorate_primitives::key::FILL_LEASES;
 use quorate_primitives::mutant;
@@ -21,8 +24,9 @@ pub(super) fn revoke_fill_lease(keyspace: &mut Keyspace, at: KeyLocation<'_>) {
     }
     let lease = KeyRef { namespace: at.key.namespace | FILL_LEASES, ..at.key };
     let lease = KeyLocation::from(lease);
-    // The removal has the lease's own version, because the same commit may then write a marker with a
-    // reserved one.
+    // The removal is recorded with the lease's own version instead of the group's current one. A
+    // cross-group commit may next write a marker (a cached absence) under the same lease key, with a
+    // version that it reserved earlier, and that version must be higher than the removal's.
     if let Some(version) = keyspace.find(lease).map(|found| found.record.stamp.version) {
         keyspace.install(lease, KeyWrite::Delete { version });
     }

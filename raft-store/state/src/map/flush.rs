@@ -1,8 +1,9 @@
-//! Flushing one namespace or all of them.
+//! Flushing one namespace or all of them, as for `FLUSHDB` and `FLUSHALL`.
 //!
-//! If a slot contains nothing else, its table is detached and freed outside the map's lock
-//! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes one step per
-//! slot. Entries are removed individually only in slots that several namespaces share.
+//! If a slot contains only keys to be flushed, its whole table is detached and freed outside the map's lock
+//! ([`TtlMap::take_dropped`](super::TtlMap::take_dropped)), so flushing millions of keys takes constant
+//! time per slot. Entries are removed individually only in slots that also contain other namespaces or
+//! locked keys. A key that a transaction has locked is hidden at once, and removed when it is unlocked.
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::slot::Slot;

@@ -1,5 +1,14 @@
-//! What a group knows about all of its idempotency records: how much memory they use, and up to which stated
-//! time they may have expired (`docs/design/idempotency.md`).
+//! The limits that apply to all idempotency records of a group (`docs/design/idempotency.md`). A record
+//! stores the result of a request with an idempotency key, so that a retry gets that result instead of
+//! being executed again.
+//!
+//! **Memory.** Records are never evicted, so they have a budget of their own. The records of each user are
+//! in a separate internal namespace, and may use only a part of the budget, called the user's *share*. Some
+//! of the share is a *reserve* for deletes and for renewals and releases of locks.
+//!
+//! **Validity.** A request may state the time at which it stops being valid, called its *stated time*. The
+//! group remembers the latest stated time among its expired records. If a request has no record and states
+//! no later time, it may have been executed before, so it is refused.
 
 use quorate_primitives::key::{IDEMPOTENCY_RECORDS, NamespaceId};
 use quorate_primitives::limits::{
@@ -14,7 +23,8 @@ use crate::rejection::Rejection;
 pub struct IdempotencyUsage {
     /// The size of all records, in bytes.
     pub bytes: u64,
-    /// How much of its share the fullest user has taken. From 100 on, that user's new requests are refused.
+    /// The highest percentage of its share that any user has filled. From 100 on, that user's new requests
+    /// are refused.
     pub fullest_percent: u64,
 }
 
@@ -30,16 +40,16 @@ impl TtlMap {
         total
     }
 
-    /// Returns the latest time that the request of any removed idempotency record has stated, in ms of
-    /// cluster time. A slot migration passes it on.
+    /// Returns the latest stated time among the idempotency records that have expired and been removed, in
+    /// ms of cluster time. A slot migration passes it on to the destination group.
     pub fn expired_requests_until_ms(&self) -> u64 {
         self.keyspace.header().expired_requests_until_ms
     }
 }
 
 impl Keyspace {
-    /// Returns the latest time that a request has stated whose record has expired. The record under the key
-    /// `at` counts as soon as it is invisible, although it is removed later.
+    /// Returns the latest stated time among the expired records. This includes the record under the key
+    /// `at` as soon as it has expired, although it is removed only later.
     pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> u64 {
         let expired = self.find(at).filter(|found| found.record.stamp.is_expired(self.time_ms()));
         let stated_ms =
@@ -47,8 +57,8 @@ impl Keyspace {
         self.header().expired_requests_until_ms.max(stated_ms.unwrap_or(0))
     }
 
-    /// Checks that the user with the internal namespace `owner` may store another idempotency record. The
-    /// record that reaches the user's share may exceed it.
+    /// Checks that the user with the internal namespace `owner` may store another idempotency record. That
+    /// is allowed while the user is below its share, so the last record may exceed the share.
     pub(crate) fn check_idempotency_budget(
         &self,
         owner: NamespaceId,
@@ -65,10 +75,12 @@ impl Keyspace {
         Err(Rejection::IdempotencyBudgetFull { used_bytes: own.bytes, allowed_bytes, retry_after_ms })
     }
 
-    /// Returns a time after which records with this usage certainly take less than `bytes`, in ms.
+    /// Returns a time after which the records with this usage certainly take less than `bytes`, in ms. A
+    /// refusal reports it as the time after which to retry.
     ///
-    /// The usage gives the sum of the remaining times of all bytes, so no search through the expiry index is
-    /// needed: fewer than `n` bytes can outlive the `n`th part of that sum (Markov's inequality).
+    /// The usage gives the sum of the remaining TTLs of all bytes, so no search through the expiry index is
+    /// needed. Fewer than `n` bytes can have a remaining TTL above that sum divided by `n` (Markov's
+    /// inequality).
     fn time_until_below(&self, usage: Usage, bytes: u64) -> u64 {
         let now_total_ms = u128::from(usage.bytes) * u128::from(self.time_ms());
         let left_total_ms = usage.deadlines_ms.saturating_sub(now_total_ms);
@@ -77,19 +89,20 @@ impl Keyspace {
 
     /// Returns the bytes that the records of one user may use, which is at least 1.
     ///
-    /// A user may use as much as is still free, so it never takes more than half, and several leave something
-    /// for the next (Choudhury and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet
-    /// Switches", 1998).
+    /// A user may use half of what the other users have left free. One user thus never takes more than half
+    /// of the budget, and several users always leave something for the next (Choudhury and Hahne, "Dynamic
+    /// Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
     fn idempotency_share(&self, owner: NamespaceId, budget_bytes: u64, uses_reserve: bool) -> u64 {
         let mut free_bytes = budget_bytes;
         for (other, usage) in self.idempotency_usages() {
-            // Clients without credentials can fill the whole budget, but must not shut out the other users.
+            // Clients without credentials can fill the whole budget. So that they cannot shut out the
+            // authenticated users, each other user counts here with at most half of the budget.
             if other != owner {
                 free_bytes = free_bytes.saturating_sub(usage.bytes.min(budget_bytes / 2));
             }
         }
 
-        // Without authentication, all clients are one user, which need not leave anything.
+        // Without authentication, all clients are one user, which may therefore use all of the free memory.
         let share = if owner == IDEMPOTENCY_RECORDS { free_bytes } else { free_bytes / 2 };
         let share = share.max(budget_bytes / IDEMPOTENCY_OWNER_DIVISOR).max(1);
         if uses_reserve { share } else { share - share / IDEMPOTENCY_RESERVE_DIVISOR }

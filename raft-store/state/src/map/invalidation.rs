@@ -1,12 +1,13 @@
 //! Lazy invalidation by prefix or tag.
 //!
-//! An invalidation takes constant time: it only records the group's current version. All older entries that
-//! it covers become invisible, like expired ones. The leader then removes them incrementally
-//! ([`KeyView::invalidated_keys`]) and finally purges the invalidation.
+//! An invalidation takes constant time: it only records the prefix or tag with the group's current version.
+//! It *covers* the entries that match and have a lower version, and those become invisible, like expired
+//! ones. The leader then removes them incrementally ([`KeyView::invalidated_keys`]) and finally *purges*
+//! the invalidation, which means that its record is dropped.
 //!
 //! Versions of different groups are not comparable, but a migrating slot keeps its versions, and the
-//! destination continues above them. Each invalidation is therefore scoped to the slots that the group owned
-//! at the time, and migrates with them.
+//! destination continues above them. Each invalidation is therefore scoped to the slots that the group
+//! owned at the time, and migrates with them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,8 @@ struct SlotInvalidations {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct InvalidatedNames {
     prefixes: BTreeMap<Bytes, u64>,
-    /// The lengths of the invalidated prefixes.
+    /// The distinct lengths of the invalidated prefixes. A lookup tries only the prefixes of a key that
+    /// have one of these lengths.
     lengths: BTreeSet<usize>,
     tags: BTreeMap<Bytes, u64>,
     /// The total length of the prefixes and tags.
@@ -138,7 +140,8 @@ impl InvalidationTable {
         key: KeyRef<'_>,
         tags: impl Iterator<Item = &'t [u8]> + Clone,
     ) -> u64 {
-        // An invalidation also revokes fill leases, so that a load in flight cannot store a stale value.
+        // An invalidation also covers the fill leases of matching keys. A client that is still fetching
+        // such a key from the origin can then not store its stale value.
         let namespace = key.namespace & !FILL_LEASES;
         let here = self.all().iter().filter(|scope| scope.slots.contains(slot));
         let names = here.filter_map(|scope| scope.namespaces.get(&namespace));
@@ -208,7 +211,9 @@ impl InvalidationTable {
         !self.is_empty() && self.covers(found, KeyLocation::from(found.record.key).slot)
     }
 
-    /// Checks that none of a key's given tags was invalidated after the given version.
+    /// For a write with `Condition::TagsSince`, checks that none of the new value's tags was invalidated
+    /// since that version. The value was fetched from the origin at that version, and would otherwise be
+    /// stale.
     pub(crate) fn check_tags(
         &self,
         at: KeyLocation<'_>,
@@ -255,13 +260,14 @@ fn covers_key(invalidation: &Invalidation, key: &Key, new_tags: Option<&Tags>, k
     }
 }
 
-/// The result of one step of the scan for invalidated entries.
+/// The result of one call of the scan for invalidated entries.
 #[derive(Debug, Default)]
 pub struct InvalidatedKeys {
     /// The entries to remove.
     pub victims: Vec<Victim>,
-    /// The lowest token of the fill leases that remain. Later invalidations must be kept, because the tags of
-    /// the value are checked against them only when it is stored.
+    /// The lowest token of the fill leases that remain. A token is the group's version when the lease was
+    /// granted. Invalidations from that version on must not be purged yet, because the tags of the fetched
+    /// value are checked against them only when the client stores it.
     pub oldest_fill_token: Option<u64>,
     /// The position to resume from, if there are more entries.
     pub next: Option<Position>,

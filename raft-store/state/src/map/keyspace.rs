@@ -1,8 +1,18 @@
 //! The keyspace: the entries of a group, with the counters and indexes that depend on them.
 //!
-//! Every write goes through [`Keyspace`], which keeps the expiry index, the dirty keys of a migration and the
-//! change feed in step with the slot tables. It stores entries but does not decide whether they are visible:
-//! that also depends on transactions and invalidations (see [`KeyView`](super::KeyView)).
+//! Every write goes through [`Keyspace`], which stores the entry in its slot's table and keeps these up to
+//! date:
+//! - The *expiry index* and the *field index*, which order the keys and the hashes by their next expiry
+//!   time.
+//! - The *dirty keys*, which have changed during a slot migration and must be copied again.
+//! - The *change feed*, from which watchers are notified.
+//!
+//! The keyspace stores entries but does not decide whether they are visible: that also depends on
+//! transactions and invalidations (see [`KeyView`](super::KeyView)). It does not free large data either,
+//! because that would delay the log. It keeps such data until the caller takes it with `take_dropped`.
+//!
+//! A *scratch* keyspace is a temporary copy of a few keys, on which commands are executed to learn their
+//! effects.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -46,7 +56,8 @@ pub struct Keyspace {
     scratch: Vec<u8>,
     dirty_keys: DirtyKeys,
     change_feed: ChangeFeed,
-    /// In a scratch map, the keys that commands have deleted. Its entries alone do not show all of them.
+    /// In a scratch keyspace, the keys that commands have deleted. Comparing the entries would not reveal
+    /// the deletion of an absent key, or of a key that was created in between.
     deletions: Option<BTreeMap<Key, Deletion>>,
 }
 
@@ -56,8 +67,8 @@ pub(super) enum KeyWrite<'a> {
     Put { stamp: &'a Stamp, content: &'a Content, value: RecordValue<'a>, created: bool },
     /// Removes the key. Its next entry will have a higher version than this.
     Delete { version: u64 },
-    /// Deletes a key that is absent. The key does not change, but the deletion shows that its value at the
-    /// cache's origin has changed.
+    /// Deletes a key that is absent. The key does not change, but its fill lease is revoked, because the
+    /// deletion shows that its value at the cache's origin has changed.
     DeleteAbsent,
 }
 
@@ -66,7 +77,7 @@ pub(super) enum KeyWrite<'a> {
 pub(super) enum Deletion {
     /// Its last entry was removed at this version.
     Removed(u64),
-    /// It was absent each time.
+    /// The key was absent each time that it was deleted.
     Absent,
 }
 
@@ -75,9 +86,9 @@ pub(super) enum Deletion {
 pub(crate) struct MapHeader {
     /// Group time: the largest leader time of all applied entries, ms.
     pub(crate) time_ms: u64,
-    /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep its
-    /// distance from group time constant unless the clock steps, so Unix times convert to group time and back
-    /// exactly.
+    /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep
+    /// its distance from group time constant unless their wall clock jumps, so Unix times convert to group
+    /// time and back exactly.
     pub(crate) wall_ms: u64,
     /// The group's version counter, which mutations increment.
     pub(crate) version: u64,
@@ -85,8 +96,9 @@ pub(crate) struct MapHeader {
     pub(crate) expired_total: u64,
     /// The number of keys evicted since the group was created.
     pub(crate) evicted_total: u64,
-    /// The latest time stated by any request whose idempotency record has expired and been removed, in ms of
-    /// cluster time. A request that states no later time may be a duplicate of one that was executed.
+    /// The latest end of validity (`valid_until_ms`) of any request whose idempotency record has expired
+    /// and been removed, in ms of cluster time. A request without a record whose validity ends no later may
+    /// be a duplicate of one that was executed.
     pub(crate) expired_requests_until_ms: u64,
     /// Epoch of the last slot assignment; 0 before the first.
     pub(crate) epoch: u64,
@@ -142,7 +154,7 @@ pub struct MapStats {
     pub bytes: u64,
     /// The number of entries in `keys` whose expiry time has passed.
     pub expired_pending: u64,
-    /// The estimated share of `bytes` used by expired entries, assuming the average entry size.
+    /// The estimated part of `bytes` that expired entries use, assuming the average entry size.
     pub expired_pending_bytes: u64,
     /// The number of expired keys removed or overwritten since the group was created.
     pub expired_total: u64,
@@ -256,7 +268,7 @@ impl Keyspace {
         self.slots.usage().of(namespace)
     }
 
-    /// Notes that the idempotency records of requests that have stated up to this time may have expired.
+    /// Raises `MapHeader::expired_requests_until_ms` to at least `until_ms`.
     pub(super) fn raise_expired_requests(&mut self, until_ms: u64) {
         self.header.expired_requests_until_ms = self.header.expired_requests_until_ms.max(until_ms);
     }
@@ -307,14 +319,18 @@ impl Keyspace {
         self.header.version = version;
     }
 
-    /// Sets the TTL policies. Existing keys keep their expiry times until they are next written.
+    /// Replaces the namespace table, which includes the TTL policies. Existing keys keep their expiry times
+    /// until they are next written.
     pub(crate) fn set_namespaces(&mut self, table: NamespaceTable) {
         self.header.namespaces = Arc::new(table);
     }
 
     /// Makes the group own exactly `slots`, and drops the entries of the `lost` slots (see
-    /// [`Self::take_dropped`]). Keys may be written and removed in another group before a lost slot
-    /// returns, so none of its keys counts as absent since before the loss.
+    /// [`Self::take_dropped`]).
+    ///
+    /// Keys may be written and removed in another group before a lost slot returns. The slot therefore gets
+    /// a new tombstone version, which fails every condition that one of its keys has been absent since
+    /// before the loss.
     pub(crate) fn assign(&mut self, epoch: u64, slots: &SlotSet, lost: &SlotSet) {
         if !lost.is_empty() {
             let version = self.next_version();
@@ -334,8 +350,8 @@ impl Keyspace {
         head.epoch
     }
 
-    /// Makes a client's write visible, with all its side effects. Commands and write intents both take effect
-    /// here.
+    /// Makes a client's write visible, with all its side effects, such as revoking the key's fill lease.
+    /// Both ordinary commands and the commits of cross-group transactions take effect here.
     #[inline(always)]
     pub(super) fn install(&mut self, at: KeyLocation<'_>, write: KeyWrite<'_>) {
         revoke_fill_lease(self, at);
@@ -362,8 +378,8 @@ impl Keyspace {
         self.deletions.as_ref()?.get(key).copied()
     }
 
-    /// Stores an entry. If the key counts as created but replaces an entry, that entry was expired and not
-    /// removed yet.
+    /// Stores an entry. `created` says that the key was absent for clients. If an old entry is replaced
+    /// nevertheless, it had expired without being removed, so its expiry is recorded first.
     pub(super) fn put(
         &mut self,
         at: KeyLocation<'_>,
@@ -455,7 +471,7 @@ impl Keyspace {
         old.is_some()
     }
 
-    /// Removes a key as expired, before the expiry index has reached it.
+    /// Removes a key as expired, without waiting for active expiry to take it from the expiry index.
     pub(super) fn expire(&mut self, at: KeyLocation<'_>) {
         self.remove(at);
         self.count_expired(at);
@@ -473,7 +489,9 @@ impl Keyspace {
         self.record_removal(at, RemovalCause::Evict);
     }
 
-    /// Records that keys were removed from `slot`, none of them newer than `version`.
+    /// Records that keys were removed from `slot`, none of them newer than `version`. This *tombstone
+    /// version* of a slot lets a condition check that an absent key has not been written and removed since
+    /// it was read.
     pub(super) fn record_tombstone(&mut self, slot: Slot, version: u64) {
         self.slots.record_tombstone(slot, version);
     }
@@ -487,8 +505,8 @@ impl Keyspace {
         self.discard(slots);
     }
 
-    /// Drops the entries of these slots without recording tombstone versions. [`Self::take_dropped`] frees
-    /// the memory later.
+    /// Drops the entries of these slots without recording tombstone versions. Their memory is kept for
+    /// [`Self::take_dropped`].
     pub(super) fn discard(&mut self, slots: &SlotSet) {
         self.dirty_keys.mark_emptied(slots);
         let tables: Vec<(Slot, Arc<SlotTable>)> =
@@ -512,8 +530,10 @@ impl Keyspace {
         self.dropped.extend(tables.into_iter().map(|(_, table)| table));
     }
 
-    /// Keeps the value of a key for [`Self::take_dropped`] if it is large, and the stated time of an expired
-    /// idempotency record. Call it before the key is removed, or written with `replacement`.
+    /// Must be called before a key is removed, or overwritten with `replacement`.
+    ///
+    /// If the old value is slow to free, this keeps it for [`Self::take_dropped`]. If the key is an expired
+    /// idempotency record, this remembers the end of its request's validity.
     fn retire(&mut self, at: KeyLocation<'_>, replacement: Option<&Content>) {
         if at.key.namespace & IDEMPOTENCY_RECORDS != 0 {
             self.raise_expired_requests(self.expired_requests_until_ms(at));
@@ -528,7 +548,8 @@ impl Keyspace {
         let is_freed = match (found.collection(), replacement) {
             (Some(old), Some(Content::Collection(new))) => !new.is_derived_from(&old),
             (Some(_), _) | (None, None) => true,
-            // A string is one allocation, and another reference would prevent edits in place.
+            // An overwritten string is not kept. It is a single allocation and quick to free, and a second
+            // reference to it would prevent edits in place.
             (None, Some(_)) => false,
         };
         if is_freed {
@@ -653,8 +674,8 @@ impl BulkLoad {
         Self(in_order.then(SlotsBuilder::default))
     }
 
-    /// Does the same as [`Keyspace::put`] for the next key. The entry may not be found before
-    /// [`Self::finish`].
+    /// Does the same as [`Keyspace::put`] for the next key. Lookups may not find the entry until
+    /// [`Self::finish`] is called.
     pub(super) fn put(
         &mut self,
         keyspace: &mut Keyspace,

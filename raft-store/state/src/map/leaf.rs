@@ -1,4 +1,9 @@
-//! A leaf of a slot's table: a page of records, and their large values, which are stored out of line.
+//! A leaf of a slot's table, which is a B⁺-tree ordered by key hash and key.
+//!
+//! A leaf has one *page*, which packs the encoded entries (*records*) into a single allocation. A large
+//! value is not in the page but is stored *out of line*, in an allocation of its own that readers can
+//! share. A lookup returns a `FoundRecord`, which borrows from the leaf, and which this file also converts
+//! into the owned `Entry` that a read returns.
 //!
 //! ```text
 //! Leaf ── page    record, record, …       in order of (hash, key); their lengths say which values are large
@@ -22,7 +27,7 @@ use crate::command::{Content, Rejection, decompress, uncompressed_len};
 use crate::key_hash::{KeyHash, KeyRef, hash_of};
 use crate::reply_budget::ReplyBudget;
 
-/// A sorted run of a slot's entries. Clones share the data.
+/// Consecutive entries of one slot, in sorted order. Clones share the data.
 #[derive(Debug, Clone)]
 pub(crate) struct Leaf {
     page: RecordPage,
@@ -257,7 +262,9 @@ impl Leaf {
 
     #[inline]
     pub(super) fn get(&self, hash: KeyHash, key: KeyRef<'_>) -> Option<FoundRecord<'_>> {
-        // The only record with the tag is almost always the key's, so it is decoded before the comparison.
+        // The page stores 16 bits of each key's hash, called its tag. If only one record has this key's
+        // tag, it is almost always the right one, so it is decoded first and its key is compared
+        // afterwards.
         let tagged = self.page.tagged(hash);
         let mut found =
             Some(self.at(if tagged.len() == 1 { tagged.start } else { self.page.find(hash, key).ok()? }));
@@ -325,8 +332,9 @@ impl Leaf {
         None
     }
 
-    /// Returns the index of a new entry that cannot join this leaf, because it or the leaf's record needs a
-    /// page to itself.
+    /// A record that is longer than a page needs a leaf of its own. If the new entry or this leaf's only
+    /// record is that long, and their keys differ, returns the index in this leaf at which the entry would
+    /// belong. Otherwise the entry can be stored in this leaf, and the result is `None`.
     pub(super) fn separate_index(&self, entry: &NewEntry<'_>) -> Option<usize> {
         if entry.record.len().max(self.page.len()) <= PAGE_BYTES_MAX {
             return None;
@@ -334,8 +342,8 @@ impl Leaf {
         self.page.find(entry.hash, entry.key).err()
     }
 
-    /// Stores an entry that has no [`Self::separate_index`]. Returns information about the entry that it
-    /// replaced, if any.
+    /// Stores an entry for which [`Self::separate_index`] is `None`. Returns information about the entry
+    /// that it replaced, if any.
     pub(super) fn put(&mut self, entry: NewEntry<'_>) -> Option<EntrySummary> {
         let found = self.page.find(entry.hash, entry.key);
         let (Ok(at) | Err(at)) = found;

@@ -1,12 +1,15 @@
-//! Zero-copy lookups, for callers that use the value immediately, and prefetching for batches of lookups.
+//! Lookups of keys, and prefetching for batches of lookups.
+//!
+//! `KeyView` decides which stored entries a client can see. It hides those that are expired or invalidated,
+//! and borrows the others from the map without copying them.
 //!
 //! In a map of several gigabytes, a lookup is a chain of dependent cache misses. Different lookups are
-//! independent, so all take their first step, then all take their second, and the CPU overlaps the misses
-//! (group prefetching: Chen, Ailamaki, Gibbons and Mowry, "Improving hash join performance through
-//! prefetching", 2004).
+//! independent, so `Slots::prefetch` first reads the top level of the structure for all keys, then the next
+//! level, and so on, and the CPU overlaps the misses (group prefetching: Chen, Ailamaki, Gibbons and Mowry,
+//! "Improving hash join performance through prefetching", 2004).
 //!
-//! No step branches on what it reads, least of all on keys, because a misprediction would discard the loads
-//! already started for later commands. Prefetching changes nothing and affects no result.
+//! Prefetching avoids branches on the data that it reads, and never compares keys, because a misprediction
+//! would discard the loads already started for later keys. It changes nothing and affects no result.
 
 use quorate_primitives::key::Key;
 use quorate_primitives::mutant;
@@ -34,7 +37,8 @@ impl<'a> KeyView<'a> {
         Self { keyspace, txns, invalidations }
     }
 
-    /// Returns the condition that a key has not changed since now, or `None` if it is locked or not owned.
+    /// Returns a condition that is met as long as the key stays as it is now. Returns `None` if the group
+    /// does not own the slot, or if a prepared transaction is about to change the key.
     pub fn unchanged_condition(&self, key: &Key) -> Option<Condition> {
         let at = KeyLocation::of(key);
         if !self.serves(at) || self.txns.has_write_intent(at) {
@@ -44,8 +48,9 @@ impl<'a> KeyView<'a> {
         Some(self.visible(at).map_or(absent, |found| Condition::Version(found.record.stamp.version)))
     }
 
-    /// Returns the earliest expiry time of a key or its hash fields that has passed at `now_ms`, and that
-    /// takes effect only with a further log entry. Until then, the key's state is out of date.
+    /// Returns the earliest expiry time of a key or its hash fields that has passed at `now_ms`, but has
+    /// not taken effect yet. Expiry takes effect only when a log entry advances group time or removes the
+    /// fields, so until then a read of the key would be out of date.
     pub fn due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let expiry_time = self.visible(key.into())?.expiry_time();
         let pending =
@@ -53,7 +58,8 @@ impl<'a> KeyView<'a> {
         pending.into_iter().chain(self.fields_due_since(key, now_ms)).min()
     }
 
-    /// Looks a key up, and converts its record where it is, because a record is large.
+    /// Looks a key up, and converts its record with `to_entry`. The record is passed by reference and never
+    /// moved, because the decoded struct is large.
     #[inline(always)]
     pub(super) fn look_up(
         &self,

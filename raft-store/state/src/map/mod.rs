@@ -1,9 +1,9 @@
 //! The TTL map: the state machine of one Raft group.
 //!
-//! Entries are stored in copy-on-write tables, one per slot, so [`TtlMap::freeze`] is a cheap clone and later
-//! writes copy only the slots they touch. Expiry depends only on group time, which advances only through
-//! applied log entries. A key whose expiry time is at or before group time is invisible, even if it has not
-//! been removed yet.
+//! Entries are stored in copy-on-write tables, one per slot, so [`TtlMap::freeze`] is a cheap clone and
+//! later writes copy only the slots they touch. Expiry depends only on *group time*, the group's replicated
+//! clock, which advances only through applied log entries. A key whose expiry time is at or before group
+//! time is invisible, even if it has not been removed yet.
 //!
 //! ```text
 //! TtlMap ─┬─ Keyspace ─┬─ header         time, version, owned slots, namespaces
@@ -12,15 +12,15 @@
 //!         │            ├─ field index    (earliest field expiry time, key) of every hash that has one
 //!         │            └─ ChangeFeed, DirtyKeys   local observers of every write
 //!         ├─ Transactions        locks, write intents and decisions; outgoing migrations
-//!         ├─ IncomingMigration   slots that are staged but not owned yet
+//!         ├─ IncomingMigration   slots whose keys are being copied here, but that are not owned yet
 //!         ├─ StagedValues        large values that arrive in chunks and are not written yet
 //!         ├─ InvalidationTable   invalidated prefixes and tags
 //!         ├─ Sessions            replies that their senders have not acknowledged
 //!         └─ KeyEvents           keyspace events (local)
 //! ```
 //!
-//! Each part keeps its fields private, and takes the other parts that an operation needs as arguments. Reads
-//! go through the read-only [`KeyView`] and [`StoredEntries`].
+//! Each part keeps its fields private, and takes the other parts that an operation needs as arguments.
+//! Reads go through the read-only [`KeyView`] and [`StoredEntries`].
 
 mod active_expiry;
 mod apply;
@@ -131,6 +131,8 @@ pub struct TtlMap {
     /// See [`Self::last_entry_bytes`]. Snapshots do not store it.
     last_entry_bytes: usize,
     /// Set while a transaction runs that has just [unlocked](crate::command::Txn::unlocks) its keys.
+    /// Expired hash fields are then not removed before its commands, so the commands find the hashes as its
+    /// script read them.
     keeps_due_fields: bool,
     events: KeyEvents,
 }
@@ -182,7 +184,8 @@ impl TtlMap {
         map
     }
 
-    /// The caller must attach the transactions.
+    /// Builds a map without its field index. The caller must then call `Transactions::attach`, which keeps
+    /// the locked keys from expiring.
     fn without_field_index(state: FrozenMap, expiry_index: ExpiryIndex) -> Self {
         let FrozenMap { header, slots, txns, incoming, invalidations, sessions, staged } = state;
         let keyspace = Keyspace::new(header, slots, expiry_index);
@@ -274,7 +277,8 @@ impl TtlMap {
         self.view().look_up(KeyLocation::of(key), read)
     }
 
-    /// Adds to the part of an entry what depends on the map and not on the record.
+    /// Completes the result of a read with data that the key's record does not have. Only
+    /// `ValuePart::UnixTime` needs any: the offset between group time and Unix time.
     #[inline]
     pub(crate) fn complete_part(&self, entry: Entry, part: &ValuePart) -> Entry {
         match part {
@@ -367,9 +371,9 @@ impl TtlMap {
         overdue
     }
 
-    /// Takes the entries of migrated or flushed slots and the removed large values, if any.
-    /// Freeing millions of entries is slow, so the
-    /// caller does this after applying log entries and drops the result off the critical path.
+    /// Takes the entries of migrated or flushed slots and the removed large values, if there are any.
+    /// Freeing millions of entries is slow, so the caller calls this after applying log entries, and drops
+    /// the result off the critical path.
     pub fn take_dropped(&mut self) -> Option<Dropped> {
         self.keyspace.take_dropped()
     }

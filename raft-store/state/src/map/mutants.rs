@@ -1,4 +1,5 @@
-//! Snapshot mutants: seeded bugs that make a snapshot differ from the map.
+//! Snapshot mutants: deliberately seeded bugs that make a snapshot differ from the map. They are compiled
+//! only with the `mutants` feature, and show that the tests detect such a bug when it is switched on.
 
 use quorate_primitives::mutant;
 

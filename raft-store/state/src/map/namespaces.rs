@@ -1,7 +1,9 @@
 //! A group's own copy of the namespaces (`docs/design/metadata.md`).
 //!
-//! The meta group numbers the changes of namespaces. A data group receives them through its log, and compares
-//! the numbers with those of each request, as a region of TiKV does with its epoch.
+//! The meta group numbers the changes of namespaces, and each number is called an *epoch*. A data group
+//! receives the changed table through its own log, so all its replicas switch at the same log entry. The
+//! group compares its epochs with those of each request, to detect that it or the sender is out of date. A
+//! region of TiKV uses its epoch in the same way.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{TtlMap, TtlPolicies, flush};
 
-/// The epoch of each namespace's last change and last deletion. Every change begins a new epoch, so two
-/// copies of the namespaces agree on one of them if they have the same epoch for it.
+/// The epoch of each namespace's last change and last deletion. Every change begins a new epoch. If two
+/// copies of the table have the same epoch for a namespace, they therefore have the same settings for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NamespaceEpochs {
     latest: u64,
@@ -70,11 +72,13 @@ pub struct NamespaceTable {
     pub epochs: NamespaceEpochs,
     /// The settings that writes apply.
     pub ttl_policies: TtlPolicies,
-    /// The names and all settings, as JSON. The map only stores them; the leader evicts by them.
+    /// The names and all settings of the namespaces, as JSON. The map does not interpret this text. The
+    /// leader reads the settings for eviction from it.
     pub catalog: String,
 }
 
-/// Returns the clients' namespace to which the keys of a stored namespace belong, if there is one.
+/// Maps the namespace under which a key is stored to the namespace that clients see. A fill lease belongs
+/// to the namespace of its key. An idempotency record belongs to none.
 #[inline]
 pub fn client_namespace(stored: NamespaceId) -> Option<NamespaceId> {
     (stored & IDEMPOTENCY_RECORDS == 0).then_some(stored & !FILL_LEASES)
@@ -93,15 +97,17 @@ impl TtlMap {
         if table.epochs.latest() <= own_epoch {
             return;
         }
-        // Released slots return if their migration aborts. Staged slots stay an exact copy of their source,
-        // which removes the keys itself.
+        // Slots that are migrating away are flushed too, because they return if the migration aborts. Slots
+        // that are being copied here are not flushed: they must stay an exact copy of their source, which
+        // removes the keys itself.
         let mut slots = self.keyspace.owned().clone();
         for released in self.txns.outgoing_slots() {
             slots = slots.union(released);
         }
         for deleted in table.epochs.deleted_after(own_epoch) {
             for namespace in [deleted, deleted | FILL_LEASES] {
-                // A flush visits every slot, and a new group learns of all deletions at once.
+                // Skip the flush if it has nothing to do. A flush visits every slot, and a new group learns
+                // of all past deletions at once.
                 if self.keyspace.namespace_usage(namespace).keys > 0 || self.txns.has_locked_keys() {
                     flush(Some(namespace), &slots, &mut self.keyspace, &mut self.txns);
                 }

@@ -1,18 +1,20 @@
-//! A page: sorted records of one slot, packed into a single allocation with little overhead.
+//! A page: the storage of one leaf in a slot's B⁺-tree. It packs sorted *records* (encoded entries) into a
+//! single allocation, so that a key needs no allocation of its own.
 //!
 //! ```text
 //! count u16 │ tags u16 × count │ ends u16 × count │ records │ spare
 //! ```
 //!
-//! A tag is the upper half of a key's hash, and an end is the offset at which a record ends. Records are
-//! sorted by (hash, key), so the tags are sorted too. A lookup binary-searches the tags, which touches only
-//! one or two cache lines, and then compares the few records with an equal tag.
+//! A *tag* is the upper half of a key's hash, and an *end* is the offset at which a record ends. Records
+//! are sorted by (hash, key), so the tags are sorted too. A lookup binary-searches the tags, which touches
+//! only one or two cache lines, and then compares the few records with an equal tag.
 //!
 //! A record that is longer than [`PAGE_BYTES_MAX`] has a page to itself. With a very long key, its end does
 //! not fit into 16 bits, so it is stored modulo 2¹⁶ and the upper bits follow from the length of the page.
 //!
-//! Spare bytes let a replaced record grow slightly without reallocating the page:
-//! - Every page has the bytes that the allocator rounds up to, which are free.
+//! Inserting or removing a key builds a new page. Replacing a record happens in place if the page is not
+//! shared, and spare bytes let the record grow slightly:
+//! - Every page uses the bytes to which the allocator would round its size up anyway.
 //! - A page that was reallocated because a record grew slightly has [`SPARE_BYTES`] more.
 //! - A bulk-loaded page has one more byte per record, up to [`SPARE_BYTES`].
 
@@ -41,7 +43,8 @@ const ALLOCATION_HEAD_BYTES: usize = 3 * size_of::<usize>();
 const COUNT_BYTES: usize = size_of::<u16>();
 /// The size of a record's directory entry in a page: its hash fragment (tag) and end offset.
 const DIRECTORY_ENTRY_BYTES: usize = 2 * size_of::<u16>();
-// The largest page of several records exists only for a moment: a full page that one write has made longer.
+// The end offsets of a page with several records must fit into 16 bits. The largest such page is a full one
+// that a write has made longer, just before it is split.
 const _: () =
     assert!(2 * PAGE_BYTES_MAX + BESIDES_KEY_BYTES_MAX + LOADED_EXTRA_BYTES_MAX <= u16::MAX as usize);
 const _: () = assert!(SPARE_BYTES + ALLOCATED_BYTES_STEP <= SPARE_BYTES_MAX);
@@ -264,7 +267,9 @@ impl Piece<'_> {
     }
 }
 
-/// Returns the end of a record, given its low 16 bits and the page's bytes of records and spare.
+/// Restores the end offset of a record from the low 16 bits that the page stores. `available` is the size
+/// of the page's records and spare bytes. If that exceeds 16 bits, the page has one record, which ends just
+/// before the spare bytes.
 fn full_end(end: u16, available: usize) -> usize {
     if available <= usize::from(u16::MAX) {
         return end.into();

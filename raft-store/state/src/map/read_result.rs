@@ -26,21 +26,24 @@ pub enum ValuePart {
     Call(CollectionCall),
     /// The entire value, but only the metadata of a large collection; see [`Entry::is_omitted`].
     UnlessLarge,
-    /// Like [`Self::UnlessLarge`], but a small write intent counts as the key's entry. Its transaction may
-    /// abort, so this is only for reads whose versions a commit validates.
+    /// Like [`Self::UnlessLarge`], but if a prepared transaction is about to write a small value to the
+    /// key, the read returns that value without waiting. The transaction may still abort, so this is only
+    /// for a reader whose own commit checks the versions that it has read.
     Speculative,
-    /// Executes these commands on a copy of a collection, and returns the encoded reply of the last. Returns
-    /// no bytes if one is rejected, the replies exceed `DRY_RUN_REPLY_BYTES_MAX`, or the collection becomes
-    /// empty.
+    /// Executes these commands on a copy of a collection, and returns the encoded reply of the last. A
+    /// script uses this for a large collection on another node, so that it need not fetch the collection.
+    /// Returns no bytes if a command is rejected, the replies exceed `DRY_RUN_REPLY_BYTES_MAX`, or the
+    /// collection becomes empty.
     DryRun(Vec<CollectionCall>),
     /// The entire value if its [length](Entry::len) is at most this many bytes, and otherwise only the
     /// metadata.
     UpTo(u64),
     /// The first [`PREVIEW_BYTES`] of a string, unless it is slow to decompress. For a collection, the
-    /// [length](Entry::len) is the number of its elements. Such a read is no access: it makes the key neither
-    /// hot nor recently used.
+    /// [length](Entry::len) is the number of its elements. Such a read does not count as an access to the
+    /// key, so it makes the key neither hot nor recently used.
     Preview,
-    /// The metadata, and what converts its times to Unix time; see [`Entry::unix_offset_ms`].
+    /// The metadata, and the offset that converts its group times to Unix time; see
+    /// [`Entry::unix_offset_ms`].
     UnixTime,
 }
 
@@ -142,9 +145,9 @@ impl Entry {
         Value::of(self).validate()
     }
 
-    /// Turns an entry without its value into the result of a [`ValuePart::UnixTime`] read. The value becomes
-    /// the Unix time of `modified_ms` rather than the offset, so that it stays valid if the entry is
-    /// converted to another group's clock.
+    /// Converts an entry without its value into the result of a [`ValuePart::UnixTime`] read. The value
+    /// becomes the Unix time of `modified_ms` rather than the offset, so that it stays valid if the entry
+    /// is converted to another group's clock.
     pub fn with_unix_offset(self, offset_ms: i64) -> Self {
         let unix_ms = self.modified_ms.cast_signed().wrapping_add(offset_ms);
         Self { value: CollectionReply::Int(unix_ms).encode(), ..self }
@@ -189,8 +192,8 @@ impl Entry {
         }
     }
 
-    /// Estimates the memory that the entry takes under `key`, in bytes. An omitted string counts with its
-    /// length.
+    /// Estimates the memory that the entry takes under `key`, in bytes. A string that was read without its
+    /// value counts with its full length.
     pub fn memory_bytes(&self, key: &Key) -> u64 {
         /// The flags, lengths, version and times of a typical record.
         const NUMBERS_BYTES: usize = 20;

@@ -38,8 +38,8 @@ pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024
 pub(super) const BESIDES_KEY_BYTES_MAX: usize =
     1 + 2 + 3 + 4 * 10 + 3 + CONTENT_TYPE_BYTES_MAX + 2 + TAGS_BYTES_MAX + 7 + INLINE_VALUE_BYTES_MAX;
 
-/// No machine has the memory for such a collection. The limit only keeps sums of corrupt lengths from
-/// overflowing.
+/// The largest collection length that a record may state. No machine has the memory for such a collection.
+/// The limit only keeps sums of corrupt lengths from overflowing.
 const COLLECTION_BYTES_MAX: usize = 1 << 48;
 
 const CONTENT_BITS: u8 = 0b0011;
@@ -49,7 +49,8 @@ const HAS_NAMESPACE: u8 = 0b1_0000;
 const IS_LOCK: u8 = 0b10_0000;
 const IS_COMPRESSED: u8 = 0b100_0000;
 const IS_COLLECTION: u8 = 0b1000_0000;
-/// A collection has no content type, so one of those bits says that it has field expiry times.
+/// A collection has no content type, so one of the two content bits is reused to say that it has field
+/// expiry times.
 const HAS_FIELD_EXPIRY_TIME: u8 = IS_COLLECTION | 1;
 const MEDIA: u8 = 3;
 
@@ -333,8 +334,8 @@ fn varint_in(word: u64) -> Option<(u64, usize)> {
     Some((fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, len))
 }
 
-/// The bytes that are left to read. Every lookup decodes a record, and calls would double that cost, so the
-/// common steps are inlined.
+/// The bytes of a record that are left to read. Every lookup decodes a record, and function calls would
+/// double that cost, so the common methods are inlined.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {

@@ -1,13 +1,15 @@
 //! Parallel log replay, used at startup for the entries after the snapshot. It produces no replies.
 //!
-//! Most commands in a long log are unconditional sets. The result of such a set depends only on its version
-//! and on earlier writes to the same key. The version is known in advance, because each set increments it by
-//! one. A run of sets can therefore be partitioned by slot across threads, as only writes to the same key
-//! must stay in order. Databases redo their logs in the same way, page by page (Mohan et al., "ARIES", 1992).
+//! Most commands in a long log are unconditional `Set` commands. The result of one depends only on its
+//! version and on earlier writes to the same key. The version is known in advance, because each `Set`
+//! increments the counter by one. Consecutive `Set` commands are therefore collected into a *run*, which is
+//! partitioned by slot across threads. Only writes to the same key must stay in order. Databases redo their
+//! logs in the same way, page by page (Mohan et al., "ARIES", 1992).
 //!
-//! A run ends at any other command, and wherever an expired key must be removed. There are no runs while a
-//! fill lease exists, because a set would have to revoke it. The last entries are applied one by one, because
-//! their replies are not acknowledged yet and must be stored.
+//! A run ends at any other command, and wherever an expired key must be removed. There are no runs while
+//! the map has state that a `Set` must check or change, such as a fill lease that it would revoke. The last
+//! entries of the log are applied one by one, because their senders have not acknowledged the replies yet,
+//! so those must be computed and stored.
 
 use std::collections::BTreeMap;
 
@@ -119,7 +121,8 @@ impl TtlMap {
     }
 }
 
-/// Returns for each entry whether later ones acknowledge all its proposals.
+/// Returns for each entry whether later entries acknowledge all its proposals. No sender can then request
+/// its replies, so they need not be computed.
 fn acknowledged_entries(entries: &[ReplayEntry]) -> Vec<bool> {
     let mut acknowledged_below = BTreeMap::new();
     let mut is_acknowledged = vec![false; entries.len()];

@@ -1,4 +1,8 @@
 //! Measures the memory that a frozen view of a map keeps allocated after the map has changed.
+//!
+//! A frozen view is a copy-on-write clone, such as the one that a backup reads. At first it shares all
+//! pages with the map, but every later write leaves an old page that only the view refers to. The node
+//! measures those pages to count them towards its memory, and to limit them.
 
 use std::collections::BTreeSet;
 

@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The value of a group's change counter when a state was read, or when a change became visible.
+/// The value of a group's version counter when a state was read, or when a change became visible.
 ///
-/// A key's version comes from the same counter, but a cross-group transaction reserves it when it prepares. A
-/// read at a revision above that version may therefore still find the old entry. Versions order the states of
-/// one key, and only revisions show whether a read includes a change.
+/// A key's version comes from the same counter, but a cross-group transaction reserves its versions when it
+/// prepares, and its writes become visible only when it commits. A read at a revision above such a version
+/// may therefore still find the old entry. Versions order the states of one key, and only revisions show
+/// whether a read includes a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 

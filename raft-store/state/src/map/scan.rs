@@ -80,9 +80,9 @@ pub struct ScanRequest {
 /// One page of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyPage {
-    /// The keys that are present and not expired, in order of position. An entry is missing if it was not
-    /// requested. It is also missing if it would make the page too large and its key shares a position with
-    /// an earlier one.
+    /// The keys that are present and not expired, in order of position. A key has no entry if values were
+    /// not requested. It also has none if its value would make the page too large, but the key must be in
+    /// this page because it shares a position with an earlier one.
     pub found: Vec<(Key, Option<Entry>)>,
     /// The position to resume from, or `None` at the end of the slots. A page may be empty before the scan
     /// has ended.

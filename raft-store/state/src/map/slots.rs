@@ -1,9 +1,12 @@
 //! All slot tables of a map, with their usage totals.
 //!
 //! Tables are grouped in pages of 64 slots. A page is allocated with its first entry, so an idle group uses
-//! almost no memory, and a lookup still finds its table in two steps. Pages and tables are shared with frozen
-//! copies: a clone copies at most 256 pointers, and the first write to a page afterwards copies 64. A slot
-//! keeps its tombstone version even if it has no entries left.
+//! almost no memory, and a lookup still finds its table in two steps. Pages and tables are shared with
+//! frozen copies, such as the one that a snapshot reads: a clone copies at most 256 pointers, and the first
+//! write to a page afterwards copies 64.
+//!
+//! Each slot also has a *tombstone version*, the highest version of any key that was removed from it. A
+//! slot keeps that version even if it has no entries left.
 
 use std::sync::Arc;
 
@@ -152,9 +155,9 @@ impl Slots {
         }
     }
 
-    /// Splits the slots into `parts` partitions that can be modified independently; see
-    /// [`Self::partition_of`]. Each starts with the overall totals, and [`Self::join`] sums up their
-    /// differences.
+    /// Splits the slots into `parts` partitions that threads can modify independently during log replay;
+    /// see [`Self::partition_of`]. Each partition starts with a copy of the overall totals, and
+    /// [`Self::join`] adds up the changes to those copies.
     pub(super) fn split(&mut self, parts: usize) -> Vec<Self> {
         let Self { pages, totals } = std::mem::take(self);
         if parts == 1 {
@@ -200,7 +203,8 @@ impl Slots {
         })
     }
 
-    /// Consumes the slots and yields their tables, so those copied since the freeze are freed early.
+    /// Consumes a frozen copy and yields its tables. A table that the live map has replaced since the
+    /// freeze is thus freed as soon as the caller drops it, and not only after the last table.
     pub(crate) fn into_tables(self) -> impl Iterator<Item = Arc<SlotTable>> + Send + use<> {
         self.pages.into_iter().flatten().flat_map(|page| Arc::unwrap_or_clone(page).tables).flatten()
     }

@@ -1,8 +1,9 @@
 //! Staged values: large values that arrive in chunks, and are invisible until one small command writes them
 //! to a key.
 //!
-//! They are replicated like the entries, so a transfer continues after a leader change. The sender aborts a
-//! transfer that fails. If it cannot, the leader does so after [`STAGED_VALUE_TTL_MS`] without progress.
+//! Staged values are replicated like the entries, so a transfer continues after a leader change. If a
+//! transfer fails, its sender aborts it, which drops the chunks. If the sender cannot, the leader aborts
+//! the transfer after [`STAGED_VALUE_TTL_MS`] without progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +29,11 @@ struct StagedValue {
     chunks: u64,
     /// The group time at which the last chunk arrived, ms.
     since_ms: u64,
-    /// The size of the key's value on which this one is based. They share their pages, so only growth counts.
+    /// If the chunks carry changes to the collection of a key, the size of that collection. The two values
+    /// share their pages, so only the growth beyond this size counts as memory.
     shared_bytes: usize,
-    /// The prepared transaction that writes the value. If that aborts, the next attempt needs the value
-    /// again.
+    /// The prepared transaction that writes the value. The value is dropped only when that transaction
+    /// commits, because after an abort the next attempt needs it again.
     prepared_by: Option<TxnId>,
     /// For an [imported](StageStart::Imported) value, its namespace and the quota in bytes.
     quota: Option<(NamespaceId, u64)>,
@@ -227,7 +229,8 @@ impl TtlMap {
         let mut resolved = keys.to_vec();
         for entry in resolved.iter_mut().filter_map(|copied| copied.entry.as_mut()) {
             if let Some(id) = entry.content.staged_id() {
-                // Only a sender's bug could stage another reference, but resolving it again might never end.
+                // Reject a staged value that is itself a reference to a staged value. Only a bug in the
+                // sender could produce one, but resolving such references again and again might never end.
                 let value = self.staged.get(id)?;
                 value.content.check()?;
                 *entry = value.clone().into_entry(entry);

@@ -1,11 +1,15 @@
-//! Tombstone versions: for each slot, the highest version of any key removed from it.
+//! Tombstone versions: for each slot, the highest version of any key removed from it. They let a
+//! transaction check that an absent key was not created and deleted again since it was read, as `WATCH`
+//! requires, without keeping a tombstone for each key.
 //!
 //! A client that finds a key absent remembers the group's revision `v`. Any later write gives the key a
-//! higher version, which is recorded here when the key is removed. The key was therefore absent throughout if
-//! it is absent now and its slot's tombstone version is at most `v`. Another key in the slot can make this
-//! check fail spuriously, but it never succeeds wrongly.
+//! higher version, which is recorded here when the key is removed. The key was therefore absent throughout
+//! if it is absent now and its slot's tombstone version is at most `v`. Another key in the slot can make
+//! this check fail spuriously, but it never succeeds wrongly.
 //!
-//! The version of a write intent may be below `v`, so its commit records its revision here.
+//! A cross-group transaction is an exception: it reserves its versions when it prepares, so a write that
+//! commits after the read may have a version below `v`. Such a commit therefore records its own revision
+//! here.
 
 use super::slots::PAGE_SLOTS;
 

@@ -30,8 +30,9 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
-    /// The sum of the entries' expiry times, in ms of group time. That of an idempotency record counts once
-    /// for each of its bytes, so that a refusal can compute when enough bytes will have expired.
+    /// The sum of the entries' expiry times, in ms of group time. The expiry time of an idempotency record
+    /// counts once for each byte of the record. When the budget for records is full, the group can then
+    /// compute when enough bytes will have expired.
     pub deadlines_ms: u128,
 }
 
@@ -82,7 +83,7 @@ impl Sum for Usage {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UsageByNamespace {
     all: Usage,
-    /// The counts of all namespaces except the default one. Each of them has entries.
+    /// The usage of each namespace that has entries, except the default one.
     others: BTreeMap<NamespaceId, Usage>,
     /// The number of hashes that have field expiry times.
     expiring_hashes: u64,
@@ -163,8 +164,9 @@ impl UsageByNamespace {
     }
 }
 
-/// Memory of an entry beyond its record, in bytes: tag and end (4), its share of a page's reference counts,
-/// address and allocation (about 4), holes that the allocator keeps (about 8).
+/// The memory of an entry beyond its record, in bytes: its hash fragment and end offset in the page (4),
+/// its part of the page's reference counts, pointer and allocation header (about 4), and fragmentation in
+/// the allocator (about 8).
 pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 16;
 /// Memory of an expiry time beyond the record, in bytes: 12 in the expiry index and about 2 of spare
 /// capacity.

@@ -1,4 +1,6 @@
-//! Decodes lists, sets, hashes and sorted sets. Each element is charged to the budget before it is added.
+//! Decodes lists, sets, hashes and sorted sets from Redis's RDB format. A small payload can describe a huge
+//! value, so each element is charged to a `DecodeBudget`, which limits the decoded size, before it is
+//! added.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder};

@@ -83,9 +83,9 @@ const VERSION_WITH_CHECKSUM: u16 = 5;
 
 /// The opcodes that introduce items other than keys.
 pub(super) mod opcode {
-    /// Only in Redis.
+    /// Data that modules have attached to the next key. Only Redis uses the opcode in this way.
     pub(crate) const KEY_METADATA: u8 = 0xf3;
-    /// Only in Valkey.
+    /// The state of a slot import. Only Valkey uses the opcode in this way.
     pub(super) const SLOT_IMPORT: u8 = 0xf3;
     pub(super) const SLOT_INFO: u8 = 0xf4;
     pub(crate) const FUNCTION: u8 = 0xf5;
@@ -104,7 +104,7 @@ pub(super) mod opcode {
 #[derive(Debug, Default)]
 pub struct RdbReader {
     rest: Bytes,
-    /// Chunks received since the buffer was assembled.
+    /// The chunks that have arrived after `rest`, and are not appended to it yet.
     chunks: Vec<Bytes>,
     chunks_len: usize,
     /// Whether `rest` is known to end inside its first item.

@@ -52,7 +52,7 @@ pub enum DumpError {
 
 /// The newest supported RDB version, that of Redis 8.8.
 const VERSION_MAX: u16 = 14;
-/// The version of Valkey 9, whose type codes from 22 on and opcodes below 244 differ from Redis's.
+/// The RDB version of Valkey 9, whose type codes from 22 on and opcodes below 244 differ from Redis's.
 const VALKEY_VERSION: u16 = 80;
 const VERSION: u16 = 9;
 /// The RDB version used for writing streams: the first with the entries-added counter.
@@ -90,7 +90,8 @@ mod value_type {
     pub(super) const STREAM_5: u8 = 27;
     pub(super) const ARRAY: u8 = 28;
 
-    /// Each later stream type has a higher code, and adds to the layout of the previous one.
+    /// Returns whether the code is one of the stream types. Each later stream type has a higher code, and
+    /// adds to the layout of the previous one, so the codes can be compared.
     pub(super) fn is_stream(value_type: u8) -> bool {
         matches!(value_type, STREAM | STREAM_2 | STREAM_3 | STREAM_4 | STREAM_5)
     }
@@ -292,11 +293,11 @@ fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
     digest.finalize()
 }
 
-/// The bytes that decoding one value has used. Callers charge before they allocate.
+/// Limits the memory and time needed to decode one RDB value, by counting the bytes that decoding has
+/// produced. Callers charge the budget before they allocate.
 ///
-/// Limits the memory and time needed to decode one RDB value. A small payload can describe a huge value:
-/// strings are compressed, stream entries share their field names, and pending entries share their consumer's
-/// name.
+/// A small payload can describe a huge value: strings are compressed, stream entries share their field
+/// names, and pending entries share their consumer's name.
 #[derive(Debug)]
 struct DecodeBudget {
     decompressed: usize,
@@ -316,7 +317,8 @@ impl DecodeBudget {
     fn decompress(&mut self, bytes: usize) -> Result<(), DecodeError> {
         check_element_len(bytes)?;
         self.decompressed = self.decompressed.saturating_add(bytes);
-        // RDB also stores framing and deleted stream entries.
+        // Twice the limit may be decompressed, because the strings also contain data that is not stored
+        // here, such as framing and deleted stream entries.
         if self.decompressed / 2 > self.stored_max {
             return Err(DecodeError::TooLarge(self.stored_max));
         }

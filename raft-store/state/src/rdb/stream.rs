@@ -1,5 +1,8 @@
-//! RDB encoding of streams and their consumer groups. Entries are stored in listpacks, with IDs relative to a
-//! master entry.
+//! RDB encoding of streams and their consumer groups.
+//!
+//! Redis stores the entries in listpacks, each of which is a packed sequence of strings and integers. A
+//! listpack begins with a *master entry*. The IDs of the other entries are relative to its ID, and they may
+//! reuse its field names.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +25,9 @@ const HAS_MASTER_FIELDS: i64 = 2;
 const ENTRIES_MAX: usize = 100;
 /// The entries-read value of a group that means "unknown". Redis then computes it.
 const READ_UNKNOWN: u64 = u64::MAX;
-/// The consumer of the pending entries that `XNACK` has released. They have none in Redis, whose `XPENDING`
-/// shows this name. Their delivery time is 0, so any consumer can claim them at once.
+/// The consumer that gets the pending entries which `XNACK` has released. In Redis they have no consumer,
+/// and `XPENDING` shows this empty name for them. Their delivery time is 0, so any consumer can claim them
+/// at once.
 const RELEASED_CONSUMER: &[u8] = b"";
 
 pub(super) fn read(
@@ -73,7 +77,8 @@ fn read_entries(
     let integer = |node: &mut PackedElements| parse_integer(&node.required_element()?).ok_or(INVALID);
     let all = integer(&mut node)?.checked_add(integer(&mut node)?).ok_or(INVALID)?;
 
-    // The listpack's size bounds the master field names. They are charged per entry that stores them.
+    // The master field names are not charged here, because the listpack's size limits them. They are
+    // charged for each entry that stores a copy of them.
     let mut names = PagedListBuilder::default();
     for _ in 0..integer(&mut node)? {
         names.push(&node.required_element()?);

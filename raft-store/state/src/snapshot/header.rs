@@ -1,4 +1,8 @@
-//! The chunks that precede the entries of a snapshot.
+//! Writes and reads the first chunks of a snapshot, which contain all state of a map except its entries.
+//!
+//! That state includes the prepared transactions, the *staged values* (large values that are still being
+//! transferred) and the *sessions* (replies that their senders have not acknowledged). These have no fixed
+//! size, so they get chunks of their own:
 //!
 //! ```text
 //! header         one chunk        the counts, and all state whose size has a fixed limit
@@ -44,7 +48,8 @@ pub(super) struct Header {
 
 /// Returns the chunks that precede the entries. Large values are encoded lazily.
 pub(super) fn chunks(map: &FrozenMap, value_chunk_bytes: usize) -> Box<dyn Iterator<Item = Vec<u8>> + Send> {
-    // The pieces of a staged string are about as large as a chunk, and must not all be copied into the state.
+    // An incomplete staged string consists of many pieces, each about as large as a chunk. The limit for
+    // inline values is well below that size, so that those pieces are not all copied into `state`.
     let mut detached =
         DetachedValues { inline_bytes_max: value_chunk_bytes / 4, ..DetachedValues::default() };
     let mut state = Vec::new();
@@ -109,7 +114,8 @@ impl HeaderReader {
     }
 
     fn push_value_chunk(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
-        // A staged value is incomplete, so the invariants of collections do not hold.
+        // These values are not validated. A staged collection may be incomplete, and then does not meet the
+        // invariants of collections.
         let mut assembler = match self.assembler.take() {
             Some(assembler) => assembler,
             None if self.discards => ValueAssembler::trusting().discarding(),

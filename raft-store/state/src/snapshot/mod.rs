@@ -36,8 +36,9 @@ pub use validator::{InvalidSnapshot, SnapshotValidator};
 /// The first byte of a chunk that contains a piece of the previous record's value.
 const VALUE_CHUNK: u8 = 0xff;
 
-/// A lazy iterator over the chunks of a frozen map. It releases each leaf once it is written, so the
-/// copy-on-write overhead of the live map shrinks as the snapshot progresses.
+/// A lazy iterator over the chunks of a frozen map. It releases each leaf of the map's tables once that
+/// leaf is written. The memory of pages that the live map has replaced is thus freed as the snapshot
+/// progresses.
 pub struct ChunkWriter {
     /// The chunks that precede the entries and are not returned yet.
     leading: Box<dyn Iterator<Item = Vec<u8>> + Send>,
@@ -130,7 +131,8 @@ pub struct Digests {
 }
 
 impl FrozenMap {
-    /// Reads every byte of the state. Each slot is released once it is read, as in a snapshot.
+    /// Computes the checksums, which reads every byte of the state. Each slot's table is released once it
+    /// is read, as in a snapshot.
     pub fn digests(self) -> Digests {
         let mut slots = vec![0; usize::from(SLOTS)];
         let header = self.checksums(|slot, checksum| slots[usize::from(slot)] = checksum);
@@ -169,7 +171,7 @@ impl FrozenMap {
     pub fn digest(self) -> u64 {
         let mut slots = crc32fast::Hasher::new();
         let header = self.checksums(|slot, checksum| {
-            // An empty table equals a missing one.
+            // Skip empty tables, whose checksum is 0, so that they give the same digest as missing ones.
             if checksum != 0 {
                 slots.update(&slot.to_le_bytes());
                 slots.update(&checksum.to_le_bytes());

@@ -1,5 +1,7 @@
-//! Snapshot deserialisation: builds a map from chunks on several threads, each of which loads a range of
-//! slots.
+//! Snapshot deserialisation: builds a map from chunks on several threads.
+//!
+//! The header is read first. The entries are ordered by slot, so the remaining chunks are divided among the
+//! threads, and each builds the tables of one range of slots. Those tables are then merged into one map.
 
 use std::ops::Range;
 
@@ -47,7 +49,8 @@ where
         for number in task.chunks.start..chunks {
             chunk(number, &mut buffer)?;
             let went_past = loader.push(&buffer)?;
-            // Read all chunks before the next task's start, so that out-of-order entries are always detected.
+            // Never stop before the chunk at which the next task starts. Otherwise an out-of-order entry
+            // could end this task early, and no task would check the chunks in between.
             if went_past && number >= task.chunks.end {
                 break;
             }
@@ -75,8 +78,9 @@ struct ReadTask {
     span: Span,
 }
 
-/// Divides the chunks evenly among the readers. The first slot of a boundary chunk belongs to the previous
-/// task, whose chunks may contain that slot's first entries.
+/// Divides the chunks evenly among the readers. The entries of a slot may span the boundary between two
+/// tasks. The slot with which a task's first chunk begins is therefore loaded by the previous task, which
+/// reads on into that chunk.
 fn split_into_tasks<E: From<DecodeError>>(
     readers: u32,
     chunks: Range<u32>,
@@ -93,7 +97,8 @@ fn split_into_tasks<E: From<DecodeError>>(
         chunk(next, &mut buffer)?;
         let through = SlotRangeLoader::first_slot(&buffer)?;
         if let Some(last) = tasks.last_mut().filter(|last| last.span.through == through) {
-            // A task without slots would read the rest of this large slot for nothing.
+            // This boundary is in the same large slot as the previous one. A task between them would have
+            // no slots to load, so the previous task is extended instead.
             last.chunks.end = next;
         } else {
             tasks.push(ReadTask { chunks: start..next, span: Span { after, through } });

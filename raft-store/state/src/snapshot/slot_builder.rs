@@ -1,4 +1,11 @@
-//! Parallel snapshot loading: builds the tables for a range of slots from chunks, validating every record.
+//! Reads the entries of a snapshot from its chunks, and validates every record.
+//!
+//! A `RecordReader` checks the order and the contents of the records, and assembles the large values that
+//! span chunks. The snapshot validator uses it alone. When a snapshot is loaded, each thread wraps one in a
+//! `SlotRangeLoader`, which builds the tables for a range of slots.
+//!
+//! An *exempt* key is one that an operator has marked for removal. Its value is decoded but not validated,
+//! so that a snapshot with an invalid value can still be loaded.
 
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::{Key, NamespaceId};
@@ -179,7 +186,7 @@ impl<'a> RecordReader<'a> {
         mut add: impl FnMut(Slot, KeyHash, &Record<'_>, RecordValue<'_>),
     ) -> Result<(), InvalidSnapshot> {
         if self.span.after == Some(slot) && self.sequence.count == 0 {
-            // This reader starts within a value that the previous one loads.
+            // This reader's first chunk is in the middle of a large value, which the previous reader loads.
             return Ok(());
         }
 

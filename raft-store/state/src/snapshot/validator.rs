@@ -1,5 +1,6 @@
 //! Snapshot validation: checks that a snapshot will load, one chunk at a time and without building the map.
-//! It runs the same checks as the reader.
+//! It runs the same checks as the reader. A replica validates each snapshot while it writes it, so that a
+//! snapshot which cannot be loaded never replaces the log.
 
 use quorate_primitives::codec::DecodeError;
 use quorate_primitives::key::Key;

@@ -127,7 +127,8 @@ proptest! {
         for key in there {
             let (Lookup::Hit(old), new) = (map.get(&key), restored.get(&key)) else { continue };
             let Lookup::Hit(new) = new else { return Err(TestCaseError::fail(format!("{key:?} is missing"))) };
-            // The latest expiry time of all is the same at any time.
+            // The largest possible expiry time does not shift with the clock, so very long TTLs are capped
+            // before they are compared.
             let left = |expiry_time: Option<u64>, now_ms: u64| expiry_time.map(|expiry_time| (expiry_time - now_ms).min(1 << 47));
             let mut content = old.content.clone();
             content.shift_field_expiry_times(restored.time_ms() as i64 - map.time_ms() as i64);

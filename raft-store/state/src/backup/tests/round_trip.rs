@@ -74,7 +74,7 @@ enum Step {
     Call((&'static str, &'static str), [Index; 6]),
     /// Dumps a key, mutates the payload and restores it.
     Restore(&'static str, Vec<(Index, Mutation)>),
-    /// The same with the encoding of backups, imports and mirrors.
+    /// Like `Restore`, but with the encoding of backups, imports and mirrors.
     Import(&'static str, Vec<(Index, Mutation)>),
 }
 

@@ -1,7 +1,10 @@
-//! Operations on many items of a [`PagedList`], which read or rewrite each page at most once.
+//! Operations on many items of a [`PagedList`], which read or rewrite each page at most once. Commands with
+//! many arguments use them, because changing the items one at a time would rebuild the same page many
+//! times.
 //!
-//! Their results depend only on the items, not on the page layout. Pages that they do not change stay shared
-//! with clones.
+//! A list packs its items into pages, and groups consecutive pages into *runs*. The results of these
+//! operations depend only on the items, not on that layout, which may differ between replicas. Pages that
+//! an operation does not change stay shared with clones.
 
 use std::sync::Arc;
 
@@ -37,8 +40,10 @@ impl PagedList {
         })
     }
 
-    /// Returns what `search` returns for each target. The targets must ascend, and so must `key_of` along the
-    /// list.
+    /// Looks up many targets in a sorted list, and returns for each one what `search` would return. A few
+    /// targets are passed to `search`, and many are found in a single pass over the list.
+    ///
+    /// The targets must be in ascending order, and the list must be sorted by `key_of`.
     pub(crate) fn search_all<'a, K: Ord>(
         &'a self,
         targets: &[K],
@@ -108,7 +113,8 @@ struct Editor<'a> {
     added: &'a [(usize, Vec<u8>)],
     /// The index of the next old item.
     index: usize,
-    /// The result so far is `runs`, then `pages`, then `packed`.
+    /// The finished runs. The new list so far consists of `runs`, then the `pages` that are in no run yet,
+    /// then the `packed` items that are in no page yet.
     runs: Vec<PageRun>,
     pages: Vec<ItemPage>,
     packed: Vec<u8>,

@@ -1,6 +1,10 @@
-//! Finds the differences between two clones of a list by comparing the addresses of their pages, and then the
-//! items of the pages that differ. Random writes soon touch every page, so resending pages might never catch
-//! up with them.
+//! Finds the differences between two clones of a list. A large collection may be modified while it is sent
+//! to another node or group, and the sender then transfers only these differences.
+//!
+//! Clones share their unmodified pages, and their unmodified *runs* (groups of consecutive pages). Shared
+//! ones are recognised by their addresses and skipped. In the remaining pages, the items are compared one
+//! by one. Resending those pages whole would be simpler, but random writes soon touch every page, so the
+//! transfer might never catch up with the writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -23,11 +27,11 @@ pub(crate) struct ListChange {
 }
 
 impl PagedList {
-    /// Returns the changes that turn `old` into this list, from first to last. The result is correct for any
-    /// two lists, and small if they share most pages. It depends on the page layout.
+    /// Returns the changes that transform `old` into this list, from first to last. The result is correct
+    /// for any two lists, and small if they share most pages. It depends on the page layout.
     pub(crate) fn changes_since(&self, old: &Self) -> Vec<ListChange> {
         let mut changes = Vec::new();
-        // The ends of the last block that both lists share.
+        // The index in each list at which the last shared block (a run or a page) ends.
         let mut old_end = 0;
         let mut new_end = 0;
 
@@ -94,8 +98,8 @@ impl PagedList {
         ends(self).into_iter().zip(ends(other)).any(|(own, theirs)| own == theirs)
     }
 
-    /// Returns the address and the items of each run that is shared with `other`, and of each page of the
-    /// other runs.
+    /// Divides the list into blocks, and returns the address and the item indexes of each. A run that is
+    /// shared with `other` is one block. In every other run, each page is a block.
     fn blocks(&self, other: &Self) -> Vec<(usize, Range<usize>)> {
         let shared: BTreeSet<usize> = other.runs.iter().map(|run| Arc::as_ptr(&run.pages).addr()).collect();
         let mut blocks = Vec::new();
@@ -118,8 +122,8 @@ impl PagedList {
     }
 }
 
-/// Returns how many items of each side precede the nearest item that both have, or their lengths if there is
-/// none.
+/// Finds the nearest item that occurs in both sequences, and returns how many items precede it in each. If
+/// there is no such item, returns the lengths of the sequences.
 fn distances_to_match<'a>(mut sides: [impl Iterator<Item = &'a [u8]>; 2]) -> [usize; 2] {
     let mut seen: [BTreeMap<&[u8], usize>; 2] = Default::default();
     let mut counts = [0; 2];

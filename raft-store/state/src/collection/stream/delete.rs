@@ -1,5 +1,6 @@
 //! `XDELEX` and `XACKDEL`: delete stream entries, and control what happens to their references in consumer
-//! groups.
+//! groups. A *reference* is an item in a group's pending entries list: the entry was delivered, but is not
+//! acknowledged yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +129,8 @@ fn delete(
     Ok(CollectionReply::List(replies))
 }
 
-/// The effects of a policy. They are collected first, because a rejected command must change nothing.
+/// The effects of a policy. They are collected before the stream is changed, because finding them may
+/// exceed the budget, and a rejected command must change nothing.
 #[derive(Default)]
 struct Effects {
     /// The pending entries to remove from each group.

@@ -17,8 +17,8 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The command table. `xread` is the single-stream step of `XREAD`, and `xlast` returns the last generated
-/// ID.
+/// The command table. `xread` reads one of the streams of an `XREAD`. `xlast` is an internal command that
+/// returns the last generated ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     write("xadd", WriteFn::Stream(xadd), Work::Limited, Growth::Data, Event::Own).with_wall_clock(),
     write("xdel", WriteFn::Stream(xdel), Work::Limited, Growth::None, Event::Own),
@@ -94,8 +94,9 @@ fn xadd(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
         stream.add(id, fields);
         options.trim(stream, budget)?;
     } else {
-        // The other policies may exceed the budget, and the entry must not stay in that case. The clone
-        // shares its pages.
+        // Trimming with `DELREF` or `ACKED` may exceed the budget, and a rejected command must not leave
+        // the new entry behind. The changes are therefore made on a clone, which is cheap because it shares
+        // its pages.
         let mut changed = stream.clone();
         changed.add(id, fields);
         options.trim(&mut changed, budget)?;

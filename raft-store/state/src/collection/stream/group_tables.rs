@@ -42,7 +42,8 @@ impl ConsumerGroupId {
     }
 }
 
-/// One of the tables. Each refers only to earlier ones.
+/// One of the four tables. The rows of a table refer only to tables that are listed before it, so the
+/// tables can be validated in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Table {
     Groups,
@@ -53,7 +54,8 @@ pub(crate) enum Table {
     Owners,
 }
 
-/// The sort key of a row. A table sets the columns by which it is not ordered to their lowest value.
+/// The sort key of a row, for all tables. The columns by which a table is not ordered are set to their
+/// lowest value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct RowKey<'a> {
     group: ConsumerGroupId,
@@ -120,9 +122,9 @@ pub(crate) const NEVER: u64 = u64::MAX;
 /// When a consumer was last in contact, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ConsumerTimes {
-    /// Its last attempt to read or claim.
+    /// The time of the consumer's last attempt to read or claim entries.
     pub(crate) seen_ms: u64,
-    /// The last attempt that made an entry pending for it.
+    /// The time of the last attempt that gave the consumer a pending entry, if any did.
     pub(crate) active_ms: Option<u64>,
 }
 
@@ -228,8 +230,8 @@ impl GroupTables {
         }
     }
 
-    /// Updates a consumer's times, creating the consumer if needed. Without an active time, it keeps the one
-    /// that it has. Returns whether it is new.
+    /// Updates a consumer's times, and creates the consumer if needed. If `times` has no active time, the
+    /// consumer keeps its current one. Returns whether the consumer is new.
     pub(crate) fn touch_consumer(
         &mut self,
         group: ConsumerGroupId,
@@ -339,7 +341,8 @@ impl GroupTables {
         if is_met { Ok(()) } else { Err(violation) }
     }
 
-    /// Checks the one invariant that [`Self::check_rows`] cannot: every pending entry is in the index.
+    /// Checks the one invariant that [`Self::check_rows`] cannot: every row of the `Pending` table has a
+    /// row in the `Owners` table.
     pub(crate) fn check_counts(&self) -> Result<(), &'static str> {
         let is_met = self.list(Table::Pending).len() == self.list(Table::Owners).len();
         if is_met { Ok(()) } else { Err("stream: a pending entry has no consumer") }

@@ -16,7 +16,7 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The command table. `xreadgroup` is the single-stream step of `XREADGROUP`.
+/// The command table. `xreadgroup` reads one of the streams of an `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     write("xgroup", WriteFn::Stream(xgroup), Work::Limited, Growth::Data, Event::ByArguments(xgroup_events))
         .checks_type_first(has_valid_options)
@@ -42,7 +42,8 @@ const CLAIMED_MAX: usize = usize::MAX >> 5;
 const CREATE_ARGUMENTS_MAX: usize = 4;
 /// The longest part of an argument that an error message quotes.
 const QUOTED_BYTES_MAX: usize = 128;
-/// The number of pending entries that `XAUTOCLAIM` scans for each one that it may claim.
+/// The number of pending entries that `XAUTOCLAIM` scans for each entry that its `COUNT` allows it to
+/// claim.
 const PENDING_SCANNED: usize = 10;
 
 fn integer_or(argument: &[u8], message: &'static str) -> Result<i64, Rejection> {
@@ -119,7 +120,8 @@ fn xgroup(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) ->
     }
 }
 
-/// Redis checks the options of `XGROUP` before the key, and the ID after it.
+/// Returns whether the options of an `XGROUP` command are valid. This decides which error comes first:
+/// Redis checks the options, then the key's type, and then the ID.
 fn has_valid_options(arguments: &[Bytes]) -> bool {
     match take_time(arguments) {
         Ok((_, [subcommand, _group, _id, options @ ..])) => parse_mkstream(subcommand, options).is_ok(),
@@ -155,8 +157,9 @@ fn create(stream: &mut EntryStream, name: &Bytes, last: StreamId) -> CommandResu
     Ok(CollectionReply::Done)
 }
 
-/// The single-stream step of `XREADGROUP`. Arguments: the time, group, consumer, ID or `>`, count (0 for no
-/// limit), and the `NOACK` flag. The reply is null if there are no new entries.
+/// Reads one of the streams of an `XREADGROUP`. The arguments are the group, the consumer, an ID or `>`,
+/// the count (0 for no limit), the `NOACK` flag and the time. The reply is null if there are no new
+/// entries.
 fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let (now_ms, arguments) = take_time(arguments)?;
     let [name, consumer, from, count, no_ack] = exactly(arguments)?;
@@ -185,7 +188,8 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
         last = Some(id);
         entries.push(entry_reply(entry, budget)?);
         if no_ack != "1" {
-            // Each pending entry stores the name of its consumer.
+            // Each pending entry stores a copy of its consumer's name, so that name is charged as data that
+            // the command generates.
             budget.charge(consumer.len())?;
             delivered
                 .insert(id, Some(PendingEntry { id, delivered_ms: now_ms, delivery_count: 1, consumer }));
@@ -200,7 +204,8 @@ fn xreadgroup(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     Ok(CollectionReply::List(entries))
 }
 
-/// Replies 1 if `xreadgroup` with the same arguments would find no new entries.
+/// An internal read that replies 1 if `xreadgroup` with the same arguments would find no new entries.
+/// Unlike `xreadgroup`, it is not a write, so it need not go through the log.
 fn xidle(stream: &EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let [name, _consumer, from, ..] = arguments else { return Err(syntax_error()) };
     let first = stream.group(name)?.last_delivered.next().map_or(stream.len(), |next| stream.index_of(next));
@@ -229,7 +234,8 @@ fn redeliver(
             continue;
         };
         replies.push(entry_reply(found, budget)?);
-        // Each pending entry stores the name of its consumer.
+        // Each pending entry stores a copy of its consumer's name, so that name is charged as data that the
+        // command generates.
         budget.charge(consumer.len())?;
         let delivery_count = entry.delivery_count.saturating_add(1);
         let again = PendingEntry { id: entry.id, delivered_ms: now_ms, delivery_count, consumer };
@@ -353,7 +359,8 @@ impl Claims<'_> {
 
         let options = &self.options;
         let consumer = self.consumer;
-        // An ID may be named twice.
+        // The command may name an ID twice, so its own earlier changes take precedence over the stored
+        // state.
         let pending = match self.changes.get(&id) {
             Some(changed) => *changed,
             None => group.pending(id),
@@ -371,7 +378,8 @@ impl Claims<'_> {
         let delivery_count =
             options.delivery_count.unwrap_or(before.saturating_add(u64::from(!options.only_ids)));
         let delivered_ms = options.delivered_ms.unwrap_or(self.now_ms);
-        // Each pending entry stores the name of its consumer.
+        // Each pending entry stores a copy of its consumer's name, so that name is charged as data that the
+        // command generates.
         budget.charge(consumer.len())?;
         self.changes.insert(id, Some(PendingEntry { id, delivered_ms, delivery_count, consumer }));
 

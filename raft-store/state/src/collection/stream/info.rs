@@ -18,8 +18,9 @@ pub(crate) const COMMANDS: &[CollectionCommand] =
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const INFO_ENTRIES: usize = 10;
 
-/// The entries in a node of Redis's radix tree. Reporting pages instead would make the reply differ between
-/// replicas.
+/// The number of entries in a node of Redis's radix tree. `XINFO STREAM` reports the size of that tree,
+/// which Quorate does not have, so the size is computed from this number. Reporting the real number of
+/// pages would make the reply differ between replicas.
 const NODE_ENTRIES: usize = 100;
 
 /// The bytes that a group or consumer is charged in a reply, besides its name: field names and integers.

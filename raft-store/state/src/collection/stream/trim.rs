@@ -1,8 +1,10 @@
-//! Removes the oldest entries of a stream for `XTRIM` and `XADD`, with a policy for their references in
-//! consumer groups.
+//! Removes the oldest entries of a stream for `XTRIM` and `XADD`. A policy (`KEEPREF`, `DELREF` or `ACKED`)
+//! decides what happens to an entry that is still pending in a consumer group. Such a pending entry is
+//! called a *reference*.
 //!
-//! Each group and each pending entry that is visited is charged like an element of the reply, which limits
-//! the work. All charges come before the first change, because a rejected command must change nothing.
+//! Each group and each pending entry that is visited is charged to the reply budget like an element of the
+//! reply, which limits the work. All charges come before the first change, because a rejected command must
+//! change nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

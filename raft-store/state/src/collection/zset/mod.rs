@@ -14,7 +14,8 @@ const SCORE_BYTES: usize = size_of::<f64>();
 const SMALL_COUNT_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 64;
 
-/// If more than 1/N of the members is removed, the score dictionary is scanned instead of searched for each.
+/// If more than 1/N of the members are removed, the score dictionary is scanned once instead of being
+/// searched for each member.
 const SCAN_DIVISOR: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A sorted set. Clones share their pages.
@@ -242,8 +243,9 @@ impl SortedSet {
     }
 }
 
-/// Returns the indexes in `scores` of the members with these ranks, which must not be empty. Nothing is
-/// hashed or searched.
+/// Returns the indexes in `scores` of the members with these ranks. The range must not be empty. This is
+/// one pass over the dictionary, which compares each member with the two ends of the range and hashes
+/// nothing.
 fn score_indexes(order: &PagedList, scores: &Dict, ranks: &Range<usize>) -> Vec<usize> {
     let at = |rank| order.get(rank).map(decode_item).unwrap_or_default();
     let removed = at(ranks.start)..=at(ranks.end - 1);

@@ -162,7 +162,8 @@ fn only_the_last_attempt_stores_that_a_lock_is_busy() {
     let busy = fixture.run(attempt(false));
     result_of(&busy);
 
-    // A copy that is still waiting must not take the lock after the client was told that it is busy.
+    // A copy that is still waiting must not take the lock after the client has received the reply that it
+    // is busy.
     fixture.run(release("a"));
     assert_eq!(fixture.run(attempt(true)), busy);
     assert_eq!(fixture.0.get(&lock_key()), Lookup::Miss);

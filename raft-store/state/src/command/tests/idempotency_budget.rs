@@ -1,4 +1,5 @@
-//! Tests of the budget for idempotency records: who may store one, and what a refusal promises.
+//! Tests of the memory budget for idempotency records: which requests may store a record, and that a
+//! refused request succeeds after the time that the refusal states.
 
 use quorate_primitives::key::NamespaceId;
 use quorate_primitives::limits::{IDEMPOTENCY_OWNER_DIVISOR, IDEMPOTENCY_TTL_MS};
@@ -10,7 +11,8 @@ const BUDGET_BYTES: u64 = 32 << 10;
 /// No record of an increment is larger than this. In this crate's tests, the map stores even short values
 /// out of line, which costs more than in a server.
 const RECORD_BYTES_MAX: u64 = 200;
-/// The time between two ticks of a leader while keys expire, in ms.
+/// The time between two ticks of a leader while keys expire, in ms. A tick is a log entry without commands,
+/// which only advances group time.
 const TICK_MS: u64 = 100;
 
 /// The owner of all records in a cluster without tokens.
@@ -64,7 +66,8 @@ impl Fixture {
         }
     }
 
-    /// Sends a user's increments, numbered from 0, until one is refused. Returns the bytes of their records.
+    /// Fills a user's share of the budget: sends increments, numbered from 0, until one is refused. Returns
+    /// the bytes of their records.
     fn fill_share(&mut self, owner: NamespaceId) -> u64 {
         let before = self.record_bytes();
         assert!((0..1_000).any(|number| !self.admits(keyed(owner, number, increment()))));
@@ -132,7 +135,7 @@ fn deletes_renewals_and_releases_have_a_reserve() {
     assert!(fixture.admits(keyed(ALICE, 1_005, delete(Condition::None))));
     assert_eq!([fixture.0.get(&held), fixture.0.get(&k())], [Lookup::Miss, Lookup::Miss]);
 
-    // The reserve ends with the user's half of the budget.
+    // Deletes may use a reserve, but even they are refused once the user has half of the budget.
     assert!((2_000..3_000).any(|number| !fixture.admits(keyed(ALICE, number, delete(Condition::None)))));
     assert!((BUDGET_BYTES / 2..BUDGET_BYTES / 2 + RECORD_BYTES_MAX).contains(&fixture.record_bytes()));
 }

@@ -48,7 +48,8 @@ fn rejected_command_does_not_stop_others() {
     assert_eq!(replies[2], Reply::Rejected(Rejection::NotANumber));
 }
 
-/// This includes the branch that is not taken, because the choice is only known at apply time.
+/// The group must also own the keys of the branch that is not taken, because the choice is only known at
+/// apply time.
 #[test]
 fn group_must_own_every_key() {
     let mut fixture = Fixture::new();

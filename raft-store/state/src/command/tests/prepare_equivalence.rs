@@ -1,5 +1,6 @@
-//! A prepare and a commit are equivalent to applying the commands directly, and a prepare and an abort to
-//! applying nothing, whatever happens in between.
+//! Property tests of cross-group commits. A prepare followed by a commit must have the same effect as
+//! applying the commands directly. A prepare followed by an abort must have no effect. Both must be true
+//! whatever other clients do in between.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +103,8 @@ struct Case {
     between: Vec<(u64, Action)>,
     commits: bool,
     is_pipeline: bool,
-    /// Without events, a plain `SET` takes a shortcut, and the prepared state also passes through a snapshot.
+    /// Whether keyspace events are enabled. Without them, a prepare computes an unconditional `SET` without
+    /// a scratch map, and the test also restores the prepared state from a snapshot.
     has_events: bool,
 }
 
@@ -137,7 +139,8 @@ fn entry_of(map: &TtlMap, key: &Key) -> Option<Entry> {
     if let Lookup::Hit(entry) = map.get(key) { Some(entry) } else { None }
 }
 
-/// Fields that expire give their hash a version, which depends on when it is unlocked.
+/// Clears the version of a collection, so that entries can be compared. The expiry of fields gives a hash a
+/// new version, which depends on when the hash is unlocked.
 fn unversioned(entry: Entry) -> Entry {
     if matches!(entry.content, Content::Collection(_)) { Entry { version: 0, ..entry } } else { entry }
 }
@@ -171,7 +174,8 @@ struct Twins {
 }
 
 impl Twins {
-    /// Lets time pass, and levels the counters so that later writes get the same versions and fill tokens.
+    /// Lets time pass, and makes the version counters of both maps equal, so that later writes get the same
+    /// versions and fill tokens.
     fn pause(&mut self, pause_ms: u64) {
         for map in [&mut self.direct, &mut self.prepared] {
             map.apply(&arbitrary::packed(map.time_ms() + pause_ms, 0, &[])).unwrap();

@@ -5,7 +5,7 @@ use quorate_primitives::limits::VALUE_BYTES_CEILING;
 use super::*;
 use crate::map::SlotSet;
 
-/// `None`: the key is absent.
+/// Returns a transaction that watches each key for a version. `None` means that the key must be absent.
 fn txn(watched: Vec<(Key, Option<u64>)>, commands: Vec<Command>) -> Command {
     let condition = |version: Option<u64>| version.map_or(Condition::Absent, Condition::Version);
     let watched = watched.into_iter().map(|(key, version)| (key, condition(version))).collect();

@@ -1,8 +1,10 @@
 //! Expiry of hash fields (`docs/design/time-and-expiry.md`).
 //!
-//! A due field is never hidden. It is removed by a write that gives its key a new version, so one version
-//! always has one content. That happens before every command on the key, and for a limited number of fields
-//! after every log entry. A linearizable read waits until it has happened.
+//! A field is *due* once its expiry time has passed. Unlike an expired key, a due field is never hidden,
+//! because one version of a key must always have the same content. Instead, the field is removed by a write
+//! that gives its key a new version. Due fields are removed before every command on their key, and a
+//! limited number of them after every log entry. A linearizable read of the key waits until they are
+//! removed.
 //!
 //! Fields do not expire while a transaction has locked their key, or while the group does not own its slot.
 
@@ -21,13 +23,14 @@ use super::{EventClass, KeyLocation, KeyRef, KeyView, RecordValue, SlotSet, Slot
 use crate::collection::{Collection, CollectionKind};
 use crate::command::{Command, Content};
 
-/// The earliest field expiry time of every unlocked hash that has one. It can be rebuilt, and is not part of
-/// a snapshot.
+/// An index of the unlocked hashes that have expiring fields, ordered by their earliest field expiry time.
+/// It can be rebuilt, and is not part of a snapshot.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldIndex {
     owned: BTreeSet<(u64, Key)>,
-    /// The hashes in slots that are migrating. A migration sends the changes since a version that it has
-    /// copied, so the destination must not change them.
+    /// The hashes in slots that are migrating, whose fields must not expire here. The source of a migration
+    /// sends only the changes since a version that it has already copied, so the destination must not
+    /// change its copy.
     unowned: BTreeSet<(u64, Key)>,
 }
 
@@ -63,7 +66,7 @@ impl FieldIndex {
         hashes.extend(after.map(|expiry_time| (expiry_time, key)));
     }
 
-    /// Follows a change of the slots that the group owns.
+    /// Moves each hash to `owned` or `unowned`, after the group's slots have changed to `slots`.
     pub(super) fn set_owned(&mut self, slots: &SlotSet) {
         let mut lost = Vec::new();
         self.owned.retain(|item| {
@@ -94,8 +97,9 @@ impl FieldIndex {
 }
 
 impl KeyView<'_> {
-    /// Returns the earliest expiry time of the fields of a key that are due at `now_ms` or in group time, and
-    /// that the next log entries will remove.
+    /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time,
+    /// whichever is later. Returns `None` if the key's fields cannot expire now, because it is locked or
+    /// its slot is not owned.
     pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.

@@ -1,4 +1,5 @@
-//! Slot migration, as applied by the source and destination groups.
+//! Slot migration, as applied by the source and destination groups. This file has the destination's side,
+//! and `source.rs` has the source's.
 //!
 //! Keys are copied while clients continue to write, and keys modified meanwhile are copied again. Ownership
 //! then changes through a two-phase commit between the two groups, which locks slots instead of keys:
@@ -10,8 +11,8 @@
 //! | 3 | destination | `acquire-slots`: applies the last changes, commits, and starts serving the slots |
 //! | 4 | source | `finish`: drops the entries |
 //!
-//! A slot therefore never has two owners. If step 3 does not happen, the source queries the outcome
-//! (`resolve`), which aborts the transaction, and serves the slots again.
+//! A slot therefore never has two owners. If step 3 does not happen, the source queries the destination for
+//! the outcome (`resolve`). That query aborts the migration, and the source serves the slots again.
 //!
 //! Keys keep their versions, and the destination's counter continues above the source's, so versions that
 //! clients remember stay valid. Expiry times are converted to the destination's group time before they are
@@ -149,8 +150,8 @@ impl IncomingMigration {
         let locations = locate_keys(&slots, keys)?;
         if start.is_some() {
             let own = txns.outgoing_slots().fold(keyspace.owned().clone(), |own, slots| own.union(slots));
-            // The initial slot assignment has epoch 1. Taking slots first would advance the epoch and make
-            // that assignment stale.
+            // A group must not take slots before its initial slot assignment, which has epoch 1. Taking
+            // them would advance the epoch, and the assignment would then be ignored as stale.
             let may_take = (1..AssignSlots::LAST).contains(&keyspace.epoch());
             if !may_take || slots.without(&own) != slots {
                 return Err(Rejection::Aborted);

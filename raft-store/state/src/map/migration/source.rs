@@ -76,9 +76,11 @@ impl<'a> StoredEntries<'a> {
     }
 }
 
-/// The keys of the migrating slots that changed since they were last taken, which the source must send again.
+/// The keys of the migrating slots that have changed since the last call of `take`. The source must send
+/// them again.
 ///
-/// This is not replicated state. A map that replaces this one tracks nothing.
+/// This is not replicated state. If the map is replaced, for example by a snapshot, the new map tracks
+/// nothing.
 #[derive(Debug, Default)]
 pub struct DirtyKeys {
     /// The tracked slots, or `None` if tracking is off.

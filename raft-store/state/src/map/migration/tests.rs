@@ -200,7 +200,7 @@ fn dirty_keys_are_tracked_until_slot_is_flushed() {
     let (mut from, _) = start_migration();
     assert_eq!(from.dirty_keys().take(), Some(BTreeSet::new()));
     apply(&mut from, 110, delete("kept"));
-    // One expires, which takes another log entry.
+    // One of the keys has expired by this time, but only another log entry removes it.
     apply(&mut from, 900, set("new", Expiry::Never, Condition::None));
     let changed = ["changed", "deleted", "kept", "new"].map(key);
     assert_eq!(from.dirty_keys().take(), Some(BTreeSet::from(changed)));

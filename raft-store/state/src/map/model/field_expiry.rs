@@ -1,4 +1,5 @@
-//! Expiry of hash fields in the reference model. Its few fields never reach the limits of one log entry.
+//! Expiry of hash fields in the reference model. The tests have so few fields that the map's limit on
+//! removals per log entry is never reached, so the model removes all expired fields at once.
 
 use super::*;
 use crate::collection::Collection;

@@ -26,7 +26,8 @@ impl Model {
     }
 
     pub(super) fn purge_invalidations(&mut self, c: &PurgeInvalidations) -> Result<Reply, Rejection> {
-        // Of several invalidations of the same kind only the last is remembered.
+        // The map remembers only the last invalidation of each prefix or tag. The model keeps all of them,
+        // which has the same effect.
         if c.epoch == self.epoch && !self.is_migrating() {
             self.invalidated.retain(|(_, _, version)| *version > c.version);
         }
@@ -55,7 +56,8 @@ impl Model {
         }
     }
 
-    /// The generated requests have no fence, state no time, and never fill the budget.
+    /// Models only a part of idempotency, because the generated requests have no fencing token, state no
+    /// end of validity, and never fill the memory budget.
     pub(super) fn idempotent(&mut self, c: &Idempotent) -> Result<Reply, Rejection> {
         let request = &c.request;
         if !self.owned.contains(request.record_key.slot()) {

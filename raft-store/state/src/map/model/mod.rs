@@ -1,5 +1,6 @@
-//! A reference model of the map for differential testing: one sorted map, with every rule reimplemented from
-//! its description and without regard for speed.
+//! A reference model of the map for differential testing: one sorted map, with every rule reimplemented
+//! from its description and without regard for speed. The tests in `map/tests.rs` apply the same random log
+//! to the model and to a `TtlMap`, and compare all replies and reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +40,8 @@ pub(super) struct Model {
     entries: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
     pub(super) removed: BTreeMap<u16, u64>,
-    /// The keys that were deleted, and whether each ever had an entry to remove. A prepare resets it.
+    /// The keys that were deleted, each with whether a deletion found an entry to remove. A prepare clears
+    /// this in its copy of the model, to learn which keys its own commands delete.
     deleted: BTreeMap<Key, bool>,
     prepared: BTreeMap<TxnId, ModelTxn>,
     /// The time when each transaction was aborted, or `None` if it committed.

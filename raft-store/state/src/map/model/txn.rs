@@ -10,7 +10,7 @@ pub(super) struct ModelTxn {
     /// Whether each key was present.
     keys: BTreeMap<Key, bool>,
     writes: BTreeMap<Key, Option<Entry>>,
-    /// The keys that it deletes, even if they are absent.
+    /// The keys that the transaction deletes, even if they are absent.
     deleted: BTreeSet<Key>,
     flushed: BTreeSet<Key>,
     has_participants: bool,

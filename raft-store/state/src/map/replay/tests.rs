@@ -28,8 +28,8 @@ fn sets() -> impl Strategy<Value = Vec<Command>> {
     prop::collection::vec(set, 0..12)
 }
 
-/// The sender of an entry's commands, how far their sequence number lags, and how far their acknowledgement
-/// does.
+/// The proposal tag of a generated entry: its sender, and by how much its sequence number and its
+/// acknowledgement lag.
 type Tagging = Option<(u64, u64, u64)>;
 
 fn tagged(time_ms: u64, number: u64, commands: &[Command], tagging: Tagging) -> CommandBatch {

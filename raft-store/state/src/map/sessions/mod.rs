@@ -1,8 +1,16 @@
 //! Sessions: the replies that a group keeps for each sender, so that a leader change cannot lose them.
 //!
-//! This is section 6.3 of the Raft dissertation, with the acknowledgements of RIFL (Lee et al., SOSP 2015). A
-//! sender never repeats a proposal. It asks for the outcome with [`Recover`](crate::command::Recover), in the
-//! group that it sent the proposal to, so sessions stay here when slots migrate.
+//! A *proposal* is one attempt of a node's process (the *sender*) to execute some commands, and has a
+//! sequence number. The sender's session keeps the replies to each proposal until a later proposal
+//! acknowledges them. This is section 6.3 of the Raft dissertation, with the acknowledgements of RIFL (Lee
+//! et al., SOSP 2015).
+//!
+//! A sender never repeats a proposal. If it gets no reply, it queries the outcome with
+//! [`Recover`](crate::command::Recover). If the group has not seen the proposal by then, it *fences* it: it
+//! records that the proposal must be refused if it still arrives. The sender can then safely send the
+//! commands again as a new proposal.
+//!
+//! The query goes to the group that the proposal was sent to, so sessions stay here when slots migrate.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +27,8 @@ use crate::command::{ProposalId, ProposalTag, Rejection, Reply, Sender, TaggedPr
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sessions {
     all: BTreeMap<Sender, Session>,
-    /// A lower bound on the group time at which a session expires. It only saves work, and is not replicated.
+    /// No session expires before this group time. It only saves `expire` from visiting the sessions for
+    /// every log entry, and is not replicated.
     next_expiry_ms: u64,
 }
 
@@ -29,7 +38,7 @@ struct Session {
     forgotten_below: u64,
     /// The group time of the sender's last proposal, ms.
     active_ms: u64,
-    /// By sequence number.
+    /// The outcome of each proposal that is not acknowledged yet, by sequence number.
     records: BTreeMap<u64, Record>,
     /// The sum of the records' `bytes`.
     bytes: usize,
@@ -48,7 +57,8 @@ enum Outcome {
     Applying,
     /// The proposal was applied. Contains its encoded [`Replies`](crate::command::Replies).
     Applied(Bytes),
-    /// The sender was told that the proposal was not applied, so it must be refused if it still arrives.
+    /// The group has reported to the sender that the proposal was not applied, so it must be refused if it
+    /// still arrives.
     Fenced,
 }
 
@@ -79,7 +89,8 @@ impl Session {
         is_settled || self.bytes >= SESSION_BYTES_MAX
     }
 
-    /// Drops a record, unless it is a fence. That stays until `forgotten_below` takes over its purpose.
+    /// Drops the record of an acknowledged proposal, unless the proposal is fenced. A fenced proposal may
+    /// still arrive, so its record stays until `forgotten_below` has passed it and refuses it instead.
     fn acknowledge(&mut self, sequence: u64) {
         if let Some(record) = self.records.get(&sequence)
             && !matches!(record.outcome, Outcome::Fenced)
@@ -123,7 +134,8 @@ impl Sessions {
         session.bytes += more;
     }
 
-    /// Does the same as [`Self::admit`] for a delegated proposal, but leaves it open.
+    /// Does the same as [`Self::admit`] for a delegated proposal, which another node commits on the
+    /// sender's behalf. No record is created yet, so the commit may be attempted again if it is rejected.
     pub(crate) fn accepts(&mut self, tag: &ProposalTag, now_ms: u64) -> bool {
         self.touch(tag.id.sender, now_ms).accepts(tag)
     }
@@ -181,8 +193,9 @@ impl Sessions {
     /// Returns a sender's session, which is created if necessary, and postpones its expiry.
     fn touch(&mut self, sender: Sender, now_ms: u64) -> &mut Session {
         if !self.all.contains_key(&sender) {
-            // Only one incarnation of a node is alive, but the last messages of earlier ones may still
-            // arrive.
+            // Every restart of a node begins a new session, so the oldest ones must be dropped. Only one
+            // incarnation of a node is alive, but several are kept, because the last messages of earlier
+            // ones may still arrive.
             let of_node = self.all.iter().filter(|(other, _)| other.node == sender.node);
             if of_node.clone().count() >= SESSIONS_PER_NODE_MAX
                 && let Some((&oldest, _)) = of_node.min_by_key(|(_, session)| session.active_ms)

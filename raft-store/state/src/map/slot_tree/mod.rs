@@ -1,9 +1,9 @@
 //! The table of one slot: a copy-on-write B⁺-tree of entries, ordered by (hash, key).
 //!
-//! A write after a freeze copies one leaf and the branches above it, however many entries share the slot
-//! through a hash tag. Most slots have a root and a few leaves. A branch stores the hash of each child's
-//! first entry next to the child pointer, so choosing a child reads one array and compares keys only on equal
-//! hashes.
+//! A snapshot *freezes* the map, which means that it takes a clone that shares all tree nodes. A write
+//! after a freeze copies one leaf and the branches above it, however many entries share the slot through a
+//! hash tag. Most slots have a root and a few leaves. A branch stores the hash of each child's first entry
+//! next to the child pointer, so choosing a child reads one array and compares keys only on equal hashes.
 //!
 //! ```text
 //! SlotTable ── root ── child ── child ── child      all leaves are equally deep; no node is empty, except
@@ -87,15 +87,16 @@ impl SlotTable {
         }
     }
 
-    /// Combines the hashes at both ends and in the middle of the root, which are those that a search reads.
-    /// Returns 0 if there are no entries.
+    /// Prefetches the root for a search, by reading the hashes at both ends and in the middle. The result
+    /// combines them only so that the reads are not optimised away. It is 0 if there are no entries.
     pub(super) fn root_hashes(&self) -> KeyHash {
         let children = &self.root.children;
         let ends = [children.first(), children.get(children.len() / 2), children.last()];
         ends.into_iter().flatten().fold(0, |all, child| all ^ child.hash)
     }
 
-    /// Returns the leaf that most likely holds a key with this hash.
+    /// Returns the leaf that most likely contains a key with this hash, for prefetching. No keys are
+    /// compared.
     pub(super) fn near(&self, hash: KeyHash) -> Option<&Leaf> {
         self.root.near(hash)
     }
@@ -225,7 +226,8 @@ impl TableBranch {
             Child { hash, node: TableNode::Leaf(leaf) }
         };
         self.children.splice(at..at, std::iter::once(leaf).chain(upper).map(child));
-        // The small leaves on either side of a long record may now fit with their other neighbours.
+        // A long record has split its neighbours into small leaves, which may now be merged with the leaves
+        // on their other sides.
         for changed in (at.saturating_sub(1)..=at + 1).rev() {
             self.rebalance(changed);
         }

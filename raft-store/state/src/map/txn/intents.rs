@@ -1,9 +1,11 @@
-//! Computes the replies and the write intents of a transaction that prepares, without changing any key.
+//! Computes the replies and the write intents of a cross-group transaction that prepares, without changing
+//! any key. A *write intent* is the new state that a key gets if the transaction commits.
 //!
-//! In general, commands run on a scratch copy of their keys. The two most frequent ones need no copy: a read
-//! of a key that the transaction does not change, and a plain `SET` of a key that it does not use otherwise.
-//! Either way, an intent is a complete entry, so applying it cannot fail and does not depend on when that
-//! happens.
+//! In general, the commands run on a *scratch map*, which is a temporary copy of their keys, and the
+//! changes there become the intents. The two most frequent commands need no copy: a read of a key that the
+//! transaction does not change, and an unconditional `SET` of a small string to a key that it does not use
+//! otherwise. Either way, an intent is a complete entry, so applying it cannot fail and does not depend on
+//! when that happens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::swap;
@@ -19,11 +21,12 @@ use crate::map::fill_lease::revoke_fill_lease;
 use crate::map::keyspace::Deletion;
 use crate::map::{Entry, KeyLocation, TtlMap};
 
-/// What a transaction does with a key.
+/// What a transaction does with a key, which decides whether the key must be copied to the scratch map.
 #[derive(Debug)]
 enum KeyUse {
     Read,
-    /// Contains the write intent once the command has run.
+    /// A single unconditional `SET` is the key's only use. Contains the write intent once the command has
+    /// run.
     Overwritten(Option<Entry>),
     Copied,
 }
@@ -45,7 +48,8 @@ pub(crate) struct Intents<'t> {
 }
 
 impl<'t> Intents<'t> {
-    /// Begins the run of a transaction whose keys the group owns.
+    /// Sets up the execution of a transaction, and copies the keys that need it to the scratch map. The
+    /// group must own all keys.
     pub(crate) fn new(txn: &'t Txn, map: &mut TtlMap) -> Self {
         let has_events = map.events().is_enabled();
         let mut uses: BTreeMap<&Key, KeyUse> = BTreeMap::new();
@@ -142,7 +146,8 @@ fn overwrite(set: &Set, map: &TtlMap, scratch: &mut TtlMap) -> (Entry, Written) 
     let len = set.value.len() as u64;
     revoke_fill_lease(keyspace, at);
     let entry = Entry {
-        // The command's value would keep its whole log entry in memory.
+        // Copy the value. The command's value shares the buffer of its log entry, and would keep that whole
+        // buffer in memory.
         value: Bytes::copy_from_slice(&set.value),
         len,
         content: set.content.clone(),

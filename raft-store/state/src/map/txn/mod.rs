@@ -1,29 +1,32 @@
 //! Cross-group transactions: the state and steps of a commit within one group
 //! (`docs/design/transactions.md`).
 //!
-//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). A transaction
-//! commits when all its participants have prepared, so no log has to store a decision before the client gets
-//! its reply.
+//! The protocol is CockroachDB's parallel commit (Taft et al., SIGMOD 2020, section 3.1.1). The
+//! *coordinator* is the node that drives a transaction, and the *participants* are the groups of its keys.
+//! A transaction commits when all its participants have prepared, so no log has to store a decision before
+//! the client gets its reply.
 //!
 //! | Step | Command |
 //! |---|---|
-//! | 1 | `prepare`: computes the results, stores them as write intents, and locks the keys |
+//! | 1 | `prepare`: computes the results, stores them as invisible write intents, and locks the keys |
 //! | 2 | `finish`: applies the write intents, unlocks the keys, and records the commit |
 //! | 3 | `forget`: deletes the commit record, once all participants have finished |
 //!
 //! From step 1 to step 2, no other command may modify a locked key or read one that has a write intent. A
 //! locked key does not expire, and a flush removes it only once it is unlocked. All keys therefore stay as
-//! the transaction saw them until it takes effect atomically with its last prepare. Nothing may read a locked
-//! key whose expiry time has passed.
+//! the transaction saw them until it takes effect atomically with its last prepare. If the expiry time of a
+//! locked key passes, its readers must wait for the outcome.
 //!
-//! A participant that does not learn the outcome queries all of them (`resolve`). One that has not prepared
-//! records an abort, so a late `prepare` is rejected. The abort record is kept for
-//! [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
+//! A participant that does not learn the outcome acts as a *resolver*: it queries all participants
+//! (`resolve`). A group that has not prepared by then records an abort, so that it rejects a late
+//! `prepare`. The abort record is kept for [`TXN_ABORT_RECORD_TTL_MS`]; a `prepare` older than
+//! [`TXN_DECIDED_WITHIN_MS`] is rejected anyway.
 //!
-//! If a participant does not respond, the coordinator can `abort` at another one that no resolver has
-//! queried.
+//! If one participant does not respond, the coordinator can send `abort` to another participant. That
+//! succeeds only if no resolver has found the transaction prepared there.
 //!
-//! In a slot migration, the source prepares, and the destination records the commit when it takes the slots.
+//! A slot migration uses the same records. The source prepares, and the destination records the commit when
+//! it takes the slots.
 
 mod codec;
 mod intents;
@@ -72,19 +75,23 @@ struct GroupTxns {
 /// A transaction that is prepared here and has not finished.
 #[derive(Debug, Clone, Default)]
 struct PreparedTxn {
-    /// The groups on which its outcome depends.
+    /// The groups on which the transaction's outcome depends.
     participants: Vec<GroupId>,
     since_ms: u64,
-    /// Whether a resolver has been told that it is prepared here, and may therefore commit it.
+    /// Whether a resolver has found the transaction prepared here. The resolver may then commit it, so the
+    /// coordinator may no longer abort it.
     is_queried: bool,
-    /// The size of its commands. It stands for the elements that they add to large collections.
+    /// The size of the transaction's commands. A write intent on a large collection shares most pages with
+    /// the stored one, so this size estimates the memory of the elements that the commands add.
     command_bytes: u64,
-    /// In ascending order.
+    /// The locked keys, in ascending order.
     keys: Vec<LockedKey>,
-    /// The results of the [delegated](crate::command::Delegated) proposals that commit with it.
+    /// The results of the [delegated](crate::command::Delegated) proposals that commit with the
+    /// transaction. They are stored in their senders' sessions at the commit.
     results: Vec<(ProposalId, Bytes)>,
-    /// The namespaces flushed since the prepare, by slot. A retried flush may omit slots that it already
-    /// covered.
+    /// The namespaces and slots that were flushed since the prepare. The locked keys in them are removed
+    /// once they are unlocked. The slot is recorded too, because a retried flush may omit slots that it
+    /// already covered.
     flushed: BTreeSet<(NamespaceId, Slot)>,
     /// For a slot migration, the slots that the destination takes. Such a transaction has no keys.
     slots: Option<SlotSet>,
@@ -125,7 +132,9 @@ impl LockedKey {
         let Self { key, is_present, change: Some(intent), is_lock } = self else { return };
         let at = KeyLocation::of(&key);
         if !matches!(intent, Intent::DeleteAbsent) {
-            // A read may have found the key absent at a revision above the reserved version.
+            // The intent's version was reserved at the prepare, so a later read may have found the key
+            // absent at a higher revision. Raising the slot's tombstone version to the current revision
+            // ensures that such a reader's `WATCH` fails, even if the key is deleted again.
             keyspace.record_tombstone(at.slot, keyspace.version());
         }
         match intent {
@@ -413,7 +422,9 @@ impl Transactions {
             // Reads may have seen the old entries at the current revision, so the commit needs a new one.
             keyspace.next_version();
             self.last_commit = keyspace.revision();
-            // A key sorts before its fill lease, so it does not revoke a marker of the same transaction.
+            // Writing a key revokes its fill lease. The keys are sorted, and a key sorts before its lease,
+            // so that cannot remove a marker (a cached absence) which this same transaction writes under
+            // the lease's key.
             for locked in txn.keys {
                 locked.commit(keyspace);
             }
@@ -451,7 +462,8 @@ impl Transactions {
         }
     }
 
-    /// Prepares a keyspace that was just restored with these transactions: its locked keys must not expire.
+    /// Connects these transactions to a keyspace that was just restored from a snapshot or a frozen copy:
+    /// takes the locked keys out of the expiry indexes, because they must not expire.
     pub(super) fn attach(&mut self, keyspace: &mut Keyspace) {
         self.last_commit = keyspace.revision();
         let locks = self.shared.iter().flat_map(|txns| txns.locks.values());
@@ -501,7 +513,8 @@ impl Transactions {
         self.make_mut().decide(id, Decision::Committed(now_ms, participants));
     }
 
-    /// Returns whether a transaction committed, or `None` if it is prepared. An unknown one is aborted.
+    /// Returns whether a transaction committed, or `None` if it is prepared. A transaction that this group
+    /// does not know is recorded as aborted.
     pub(crate) fn resolve(&mut self, id: TxnId, now_ms: u64) -> Result<Option<bool>, Rejection> {
         if let Some(decision) = self.shared.as_ref().and_then(|txns| txns.decided.get(&id)) {
             return Ok(Some(matches!(decision, Decision::Committed(..))));
@@ -523,7 +536,8 @@ impl Transactions {
     pub(crate) fn can_abort(&self, id: TxnId) -> bool {
         match self.shared.as_ref().and_then(|txns| txns.prepared.get(&id)) {
             Some(txn) => !txn.is_queried || mutant!(AbortQueried),
-            // An unknown id proves nothing, because its commit record may have been deleted.
+            // The transaction is not prepared here, but that does not prove that it aborted. It may have
+            // committed, and its commit record may have been deleted.
             None => mutant!(AbortUnknown),
         }
     }
@@ -616,8 +630,8 @@ impl Transactions {
         self.has_locked_keys() && self.key_lock(KeyLocation::of(key)).is_some()
     }
 
-    /// Returns what a key will be if the transaction that has a write intent on it commits, unless that is
-    /// large.
+    /// Returns the state that a key will have if the transaction with a write intent on it commits. Returns
+    /// `None` if there is no write intent, or if its value is large.
     #[cold]
     pub(super) fn small_intent(&self, key: &Key) -> Option<Lookup> {
         let txns = self.shared.as_ref()?;
@@ -724,8 +738,8 @@ impl KeyView<'_> {
         self.txns.has_locked_keys() && self.stays_blocked(command, self.keyspace.time_ms(), |_| false)
     }
 
-    /// Like [`Self::is_blocked_by_lock`], but at `now_ms`, and after the transactions for which
-    /// `is_finishing` is true.
+    /// Like [`Self::is_blocked_by_lock`], but at group time `now_ms`, and ignoring the locks of the
+    /// transactions for which `is_finishing` is true.
     pub fn stays_blocked(
         &self,
         command: &Command,
@@ -744,8 +758,11 @@ impl KeyView<'_> {
         })
     }
 
-    /// Returns whether a lock makes the readers of its key wait, in the log and outside it. This includes
-    /// further read locks, which could otherwise overlap and keep the key alive forever.
+    /// Returns whether a lock makes the readers of its key wait, in the log and outside it. It does if the
+    /// key is about to change, or if only the lock keeps the key or one of its fields from expiring.
+    ///
+    /// In the second case, transactions that only read the key must wait too. Their read locks could
+    /// otherwise overlap, and keep the key alive forever.
     fn blocks_reads(&self, lock: KeyLock, at: KeyLocation<'_>, now_ms: u64) -> bool {
         let is_due = |found: FoundRecord<'_>| {
             let mut expiry_times =

@@ -1,4 +1,19 @@
-//! Scratch maps for dry runs: commands execute on a copy of a few keys before anything is changed.
+//! Dry runs: commands execute on a *scratch map*, which is a temporary copy of a few keys, before anything
+//! is changed. There are two uses.
+//!
+//! Inside the state machine, `TtlMap::scratch_copy` lets a command find out whether all its parts will
+//! succeed, and lets a prepare compute its write intents.
+//!
+//! Outside the log, a node uses a `DryRun` for scripts and for transactions that it cannot send to one
+//! group as they are:
+//! 1. The node reads the keys from their groups, and passes them to `add`.
+//! 2. It executes the commands with `run`.
+//! 3. It proposes the result of `commands`, on the condition that the keys are unchanged. For each changed
+//!    key, that is either a write of the final value, or the original commands if they are cheaper. Sending
+//!    the original commands is called a *replay*.
+//!
+//! A large collection may be added without its elements, and is then called *omitted*. The commands on it
+//! are only recorded, and are replayed at the commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +36,8 @@ use crate::map::{
 use crate::reply_budget::ReplyBudget;
 
 impl TtlMap {
-    /// Checks that a command succeeds on a copy of its keys. If it fails, what it has charged stays charged.
+    /// Checks that a command succeeds on a copy of its keys. If it fails, the bytes that it has charged on
+    /// the copy are charged to this map's budget, because the work was done.
     pub(crate) fn dry_run(
         &mut self,
         keys: &BTreeSet<&Key>,
@@ -64,8 +80,8 @@ fn add_read(keyspace: &mut Keyspace, key: &Key, entry: &Entry) {
     keyspace.put_entry(KeyLocation::of(key), entry.clone(), false);
 }
 
-/// Converts the field expiry times of a hash that was read at `read_ms` to a dry run's clock. No field is due
-/// afterwards, because the commit is valid only if none has expired.
+/// Converts the field expiry times of a hash that was read at `read_ms` to a dry run's clock. All of them
+/// are in the future afterwards. That is safe, because the commit is valid only if no field has expired.
 fn convert_field_expiry_times(content: &mut Content, read_ms: u64, now_ms: u64) {
     if let Some(first) = content.field_expiry_time() {
         content.shift_field_expiry_times(now_ms.wrapping_sub(read_ms.min(first.saturating_sub(1))) as i64);
@@ -87,8 +103,9 @@ impl Charges {
         }
     }
 
-    /// Charges the replay of the commands to the budget of a commit, if it fits. `value_bytes` is the work of
-    /// writing their result instead, so that much is always allowed.
+    /// Returns whether replaying the commands fits into the budget of the commit, and charges the budget if
+    /// so. `value_bytes` is the work of writing their result instead. The commit would have to do that much
+    /// anyway, so only the work beyond it counts.
     fn fit_into(self, budget: &mut ReplyBudget, value_bytes: usize) -> bool {
         let work_bytes = self.work_bytes.saturating_sub(value_bytes);
         let fits = budget.work_bytes() + work_bytes <= WORK_BYTES_MAX
@@ -105,7 +122,8 @@ pub struct DryRun {
     map: TtlMap,
     /// The keys added to the dry run, each with its entry before any command ran.
     read: BTreeMap<Key, Option<Entry>>,
-    /// The keys that were absent when they were read, and have existed since.
+    /// The keys that were absent when they were read, and that a command has created since, even if a later
+    /// one deleted them.
     created: BTreeSet<Key>,
     /// The commands that succeeded, in order.
     executed: Vec<Command>,
@@ -113,10 +131,11 @@ pub struct DryRun {
     charged: BTreeMap<Key, Charges>,
     /// The collections that were added without their elements, and have not been deleted since.
     omitted: BTreeSet<Key>,
-    /// The group time at which each key was read that has, or may have, an expiry time of its own or of a
-    /// field.
+    /// The group time at which a key was read. It is kept only for keys that have, or may have, an expiry
+    /// time of their own or of a field.
     read_ms: BTreeMap<Key, u64>,
-    /// The Unix times that commands have given as expiries. The commit passes these on instead of TTLs.
+    /// The Unix times that commands have given as expiry times. The commit passes these on as Unix times
+    /// instead of TTLs, so that they do not shift by the delay until it is applied.
     unix_expiry_times: BTreeSet<u64>,
     /// The event names given by [`Self::name_store`], by the index in `executed` of the store's last command.
     store_names: BTreeMap<usize, &'static str>,
@@ -167,8 +186,9 @@ impl DryRun {
         self.map.events.enable(is_enabled);
     }
 
-    /// If the commands since `savepoint` deleted a key and filled it again, as the steps of `SORT … STORE`
-    /// do, reports them as one keyspace event with this name.
+    /// If the commands since `savepoint` deleted a key and then added elements to it, reports them as one
+    /// keyspace event with this name. `SORT … STORE` is executed as two such commands, but must emit a
+    /// single event.
     pub fn name_store(&mut self, savepoint: usize, name: &'static str) {
         if let Some([Command::Delete(_), Command::OnCollection(_)]) = self.executed.get(savepoint..) {
             self.store_names.insert(savepoint + 1, name);
@@ -201,7 +221,8 @@ impl DryRun {
         })
     }
 
-    /// Adds a key as it was read at group time `read_ms`, preserving its remaining TTL.
+    /// Adds a key as it was read at group time `read_ms`. Its times are converted to the dry run's clock,
+    /// so it keeps its remaining TTL.
     pub fn add(&mut self, key: &Key, mut entry: Option<Entry>, read_ms: u64) {
         if let Some(entry) = &mut entry {
             let now_ms = self.map.time_ms();
@@ -232,9 +253,9 @@ impl DryRun {
         is_unchanged.then(|| self.time_ms().wrapping_sub(*read_ms).cast_signed())
     }
 
-    /// Returns whether a key is a collection whose elements are not here. Only its metadata can be read.
-    /// Commands may delete it, overwrite it or change its expiry time. A collection command is only recorded:
-    /// the caller must find its reply.
+    /// Returns whether a key is a large collection that was added without its elements. Only its metadata
+    /// can be read. Commands may delete it, overwrite it or change its expiry time. A collection command on
+    /// it is only recorded, so the caller must obtain that command's reply from the key's group.
     pub fn is_omitted(&self, key: &Key) -> bool {
         self.omitted.contains(key)
     }
@@ -285,12 +306,14 @@ impl DryRun {
         let version_before = self.map.version();
         let reply = command.apply(None, &mut self.map);
 
-        // A search that finds nothing, as in `LREM`, need not be repeated by the replicas.
+        // A collection command that changed nothing, such as an `LREM` that found no match, is not
+        // recorded. The replicas need not repeat its search.
         if matches!(command, Command::OnCollection(_)) && self.map.version() == version_before {
             return reply;
         }
 
-        // `RESTORE` may write fields that are already due, and reads do not remove those.
+        // `RESTORE` may write fields whose expiry time has already passed. Remove them now, because later
+        // reads of the dry run would not.
         self.map.expire_fields_of(command);
         for key in command.keys() {
             if self.is_omitted(key) && self.entry(key, &ValuePart::Metadata).is_none() {
@@ -343,7 +366,9 @@ impl DryRun {
             {
                 self.executed.push(Command::Delete(Delete { key: to.clone(), condition: Condition::None }));
             }
-            // Separate commands can be replayed on their keys. A store needs the state right after it.
+            // Record the commands of a nested transaction separately, so that each can be replayed on its
+            // own key. That is not possible for a command with source keys, such as `SUNIONSTORE`:
+            // recording it needs the state right after it, which later commands may have changed.
             Command::Txn(txn) if !txn.commands.iter().any(Command::may_be_too_costly) => {
                 let Reply::Many(replies) = reply else { return };
                 for (nested, reply) in txn.commands.iter().zip(replies) {
@@ -405,7 +430,8 @@ impl DryRun {
                 self.map.events.merge_store(self.first_events[0], name);
             }
         }
-        // Savepoints must stay valid even if `fill` supplied a newer value, which rejects a command.
+        // Keep the original list, because savepoints are indexes into it. The new list could be shorter:
+        // `fill` may have supplied a newer value, on which one of the commands is now rejected.
         self.executed = commands;
     }
 
@@ -441,8 +467,8 @@ impl DryRun {
         self.commands_within(|_, _| false)
     }
 
-    /// Like [`Self::commands`], but replays the renames and copies of large values if `share_group` is true
-    /// for their keys.
+    /// Like [`Self::commands`], but a rename or copy of a large value is replayed instead of sending the
+    /// value. That requires both keys to be in one group, which `share_group` reports.
     pub fn commands_within(&self, share_group: impl Fn(&Key, &Key) -> bool) -> Vec<Command> {
         let mut commands = Vec::new();
         let done = self.commands_by_key();
@@ -450,7 +476,8 @@ impl DryRun {
         // The commands had a budget each, but share one when replayed as a transaction. A rejection there
         // would apply only part of the work, so keys whose commands do not fit are written in full.
         let mut budget = ReplyBudget::default();
-        // An omitted collection cannot be written in full, so its commands get their share first.
+        // An omitted collection cannot be written in full, so its commands must be replayed. Their part of
+        // the budget is reserved first.
         let _ = budget.charge_growth(self.added_omitted().count() * DRY_RUN_REPLY_BYTES_MAX);
 
         let renamed = self.renamed_keys(share_group, &mut budget);
@@ -501,8 +528,9 @@ impl DryRun {
         commands
     }
 
-    /// Returns the keys of the renames and copies within a group, if one of them has a large value and all
-    /// their commands can be replayed. Charges those commands to `budget`.
+    /// Returns the keys whose commands are replayed so that a large value need not be sent: those of all
+    /// renames and copies within a group. The set is empty unless one of these keys has a large value, and
+    /// all commands on them can be replayed within the budget. Charges those commands to `budget`.
     fn renamed_keys(
         &self,
         share_group: impl Fn(&Key, &Key) -> bool,
@@ -543,7 +571,8 @@ impl DryRun {
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
     }
 
-    /// Returns the expiry that gives a key this expiry time in its group.
+    /// Converts an expiry time on the dry run's clock to the expiry option of the committing command: a
+    /// Unix time if a command gave it as one, and otherwise a TTL.
     fn expiry_of(&self, expiry_time: u64) -> Expiry {
         if self.unix_expiry_times.contains(&expiry_time) {
             Expiry::AtMs(expiry_time)
@@ -643,7 +672,8 @@ fn is_replayable(command: &Command) -> bool {
 }
 
 /// Returns whether replaying commands is cheaper than writing their result. A large result is applied in
-/// chunks, so it is preferred to commands of a similar size, such as the push of `SORT … STORE`.
+/// chunks and does not delay the log, so large commands, such as the push of `SORT … STORE`, are replayed
+/// only if they are less than half its size.
 fn is_cheaper(commands: &[&Command], result: &Command) -> bool {
     let bytes: usize = commands.iter().map(|command| command.bytes()).sum();
     let weight = if bytes > chunk_bytes() { 2 } else { 1 };
@@ -680,7 +710,6 @@ mod tests {
         Key::new(0, name.as_bytes()).unwrap()
     }
 
-    /// Only a write with `Condition::Absent` is protected from eviction, in one group or as a write intent.
     #[test]
     fn empty_bit_op_commits_a_delete_of_an_absent_destination() {
         let mut scratch = DryRun::new(1_000, &TtlPolicies::new());
@@ -699,6 +728,7 @@ mod tests {
         );
     }
 
+    /// Only a write with `Condition::Absent` is protected from eviction, in one group or as a write intent.
     #[test]
     fn dry_run_commits_a_lock_as_a_lock() {
         let mut scratch = DryRun::new(1_000, &TtlPolicies::new());

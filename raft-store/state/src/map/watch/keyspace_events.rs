@@ -1,6 +1,11 @@
-//! Keyspace events, in log order and with Redis's event names.
+//! Keyspace events, in log order and with Redis's event names, for `notify-keyspace-events`.
 //!
-//! The map records them only when they are enabled. They are not replicated state.
+//! The map records the events only when they are enabled, and the replica takes them after it has applied a
+//! log entry. They are not replicated state.
+//!
+//! Scripts need special handling. A script runs as a *dry run* on a copy of its keys, and its commit may
+//! write only the resulting values, which would emit the wrong events. The commit therefore *carries* the
+//! events of the dry run in `Notify` commands, and those replace the events of its own writes.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -90,7 +95,8 @@ impl KeyEvents {
     pub(crate) fn emit<'k>(&mut self, key: impl Into<KeyRef<'k>>, class: EventClass, name: &'static str) {
         let Some(events) = &mut self.0 else { return };
 
-        // An idempotency record expires like a key, but is none to a client.
+        // An idempotency record is stored and expires like a key, but clients do not see it, so it has no
+        // events.
         let key: KeyRef<'_> = key.into();
         if key.namespace & IDEMPOTENCY_RECORDS == 0 {
             events.push(KeyEvent { key: key.to_key(), class, name: name.into() });
@@ -108,12 +114,13 @@ impl KeyEvents {
         }
     }
 
-    /// Replaces the events from index `first`, which deleted a key and filled it again, by one with this
-    /// name.
+    /// The events from index `first` on are those of deleting a key and adding elements to it again, as
+    /// `SORT … STORE` does. Replaces them with one event that has this name.
     pub(crate) fn merge_store(&mut self, first: usize, name: &'static str) {
         let Some(events) = &mut self.0 else { return };
         let Some([oldest, .., last]) = events.get(first..) else { return };
-        // A key that existed before is neither deleted nor new.
+        // Keep the first event only if it is `new`. A key that existed before gets neither a `del` nor a
+        // `new` event.
         let kept = first + usize::from(oldest.class == EventClass::New);
         let stored = KeyEvent { name: name.into(), ..last.clone() };
         events.truncate(kept);
@@ -121,8 +128,10 @@ impl KeyEvents {
     }
 
     /// Appends the events of a dry run to the commands that commit it, unless they are too many. Those
-    /// commands write resulting values, so their own events would have the wrong names. The commands on
-    /// `omitted` keys run only at the commit, and emit their own events.
+    /// commands write resulting values, so their own events would have the wrong names.
+    ///
+    /// The `omitted` keys are large collections that the dry run did not load. The commands on them run
+    /// only at the commit, and emit their own events.
     pub(crate) fn carry_with(&self, commands: &mut Vec<Command>, omitted: &BTreeSet<Key>) {
         let Some(events) = &self.0 else { return };
         if events.iter().map(KeyEvent::bytes).sum::<usize>() > CARRIED_EVENTS_BYTES_MAX {

@@ -1,8 +1,9 @@
-//! The change feed: every change of a map, in log order, for watchers.
+//! The change feed: every change of a map, in log order. The replica takes the changes after it has applied
+//! a log entry, and the node passes them on to its watchers.
 //!
-//! Unlike keyspace events ([`KeyEvent`](super::KeyEvent)), of which a command may emit several or none, each
-//! put or removal is recorded exactly once. Only the owner of a slot records its changes. This is not
-//! replicated state.
+//! Unlike keyspace events ([`KeyEvent`](super::KeyEvent)), of which a command may emit several or none,
+//! each put or removal is recorded exactly once. Only the owner of a slot records its changes. The feed is
+//! not replicated state: each replica records its own.
 
 pub(super) mod keyspace_events;
 
@@ -38,7 +39,7 @@ impl ChangeFeed {
 
     /// Returns the changes recorded since the last call.
     pub fn take(&mut self) -> Vec<ChangeRecord> {
-        // The next entry probably has as many.
+        // Reserve the same capacity again, because the next log entry probably makes as many changes.
         let next = Vec::with_capacity(self.changes.len().min(BATCH_COMMANDS_MAX));
         std::mem::replace(&mut self.changes, next)
     }
@@ -69,8 +70,9 @@ pub struct ChangeRecord {
     /// For a put, the key's new version. For a removal, at least the version of what was removed, and less
     /// than that of the key's next put.
     pub version: u64,
-    /// The revision at which the change became visible. The changes of a cross-group commit share one, and
-    /// expiry and eviction have that of the change before them.
+    /// The revision (the value of the group's version counter) at which the change became visible. All
+    /// changes of a cross-group commit have the same revision. Expiry and eviction do not advance the
+    /// counter, so they have the revision of the change before them.
     pub revision: Revision,
     /// The group time of the change, in ms.
     pub time_ms: u64,
@@ -88,8 +90,8 @@ pub enum ChangeKind {
     /// The matching keys in these slots were invalidated. Each is also reported as deleted when it is later
     /// removed from memory.
     Invalidated(Invalidation, SlotSet),
-    /// These slots migrated here from this group. Their earlier changes are in that group's feed, up to this
-    /// revision.
+    /// These slots have migrated here from the given group. Their earlier changes are in that group's feed,
+    /// up to the given revision.
     AcquiredSlots(GroupId, Revision, SlotSet),
 }
 
