@@ -17,7 +17,7 @@ use super::test_data::{FILL_BATCH, KEY_BYTES, apply, mix, packed, set, shuffled}
 /// How many times the churn overwrites every key.
 const CHURN_ROUNDS: u64 = 2;
 /// TTLs range from this many ms to twice as many, so that no key expires.
-const DEADLINE_MS: u64 = 3_600_000;
+const TTL_MS: u64 = 3_600_000;
 
 /// Arguments of `store memory`.
 #[derive(Debug, Args)]
@@ -48,7 +48,7 @@ pub(crate) enum Deadlines {
 impl Deadlines {
     fn expiry(self, n: u64) -> Expiry {
         let has = self == Self::All || self == Self::Half && n.is_multiple_of(2);
-        if has { Expiry::AfterMs(DEADLINE_MS + mix(n) % DEADLINE_MS) } else { Expiry::Never }
+        if has { Expiry::AfterMs(TTL_MS + mix(n) % TTL_MS) } else { Expiry::Never }
     }
 
     fn name(self) -> &'static str {

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn field_expires_at_its_deadline_in_group_time() {
+    fn field_expires_at_its_expiry_time_in_group_time() {
         let is_valid = |read, time_ms| check(&[at_time(set(), 5000), at_time(read, time_ms)]).is_ok();
         assert!(is_valid(present(10), 5999) && is_valid(absent(10), 6000));
         assert!(!is_valid(present(10), 6000) && !is_valid(absent(10), 5999));

@@ -18,8 +18,8 @@
 mod brute_force;
 pub mod clock_bounds;
 pub mod corpus;
-mod deadline;
 pub mod edn;
+mod expiry_time;
 pub mod failover;
 pub mod generate;
 #[cfg(test)]

@@ -10,7 +10,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::deadline::{Deadline, EffectTime};
+use crate::expiry_time::{EffectTime, ExpiryTime};
 use crate::history::{Expect, Expires, Input, Operation, Outcome, Output, Seen};
 use crate::model::Model;
 use crate::observed_values::Observed;
@@ -48,7 +48,7 @@ pub struct State {
 struct Entry {
     value: Value,
     version: Option<u64>,
-    deadline: Deadline,
+    expiry_time: ExpiryTime,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -80,7 +80,7 @@ impl Model for Register {
 
     fn initial(&self) -> State {
         let value = |text: &String| Value::Known(text.as_str().into());
-        let entry = |text| Entry { value: value(text), version: None, deadline: Deadline::Never };
+        let entry = |text| Entry { value: value(text), version: None, expiry_time: ExpiryTime::Never };
         State { entry: self.initial.as_ref().map(entry), floor: 0, now: 0 }
     }
 
@@ -113,13 +113,13 @@ impl State {
     fn possible_states(&self, when: EffectTime) -> [Option<Self>; 2] {
         let Some(now) = when.advance(self.now) else { return [None, None] };
         let Some(entry) = &self.entry else { return [None, Some(Self { now, ..self.clone() })] };
-        let deadline = entry.deadline.capped(when.latest());
-        let alive = deadline.not_passed(when, now).map(|deadline| Self {
-            entry: Some(Entry { deadline, ..entry.clone() }),
+        let expiry_time = entry.expiry_time.capped(when.latest());
+        let alive = expiry_time.not_passed(when, now).map(|expiry_time| Self {
+            entry: Some(Entry { expiry_time, ..entry.clone() }),
             floor: self.floor,
-            now: now.max(deadline.earliest_write_ms()),
+            now: now.max(expiry_time.earliest_write_ms()),
         });
-        let gone = deadline.passed(when, now).map(|now| Self { entry: None, floor: self.floor, now });
+        let gone = expiry_time.passed(when, now).map(|now| Self { entry: None, floor: self.floor, now });
         [alive, gone]
     }
 
@@ -141,8 +141,8 @@ impl State {
             }
             (Input::Delete, output) => self.delete(output),
             (_, output) => {
-                let (value, deadline) = self.new_entry(register, op)?;
-                self.write(value, deadline, op, output)
+                let (value, expiry_time) = self.new_entry(register, op)?;
+                self.write(value, expiry_time, op, output)
             }
         }
     }
@@ -151,8 +151,8 @@ impl State {
     fn check_read(mut self, seen: Option<&Seen>, op: &Operation) -> Option<Self> {
         let Some(seen) = seen else { return self.entry.is_none().then_some(self) };
         let entry = self.entry.as_mut()?;
-        entry.deadline = entry.deadline.narrow_to_reported(op.expires, op.time_ms)?;
-        self.now = self.now.max(entry.deadline.earliest_write_ms());
+        entry.expiry_time = entry.expiry_time.narrow_to_reported(op.expires, op.time_ms)?;
+        self.now = self.now.max(entry.expiry_time.earliest_write_ms());
         let same_value = entry.value.is(&seen.value);
         let same_version = seen.version.is_none_or(|version| self.has_version(version));
         (same_value && same_version).then_some(self)
@@ -176,12 +176,12 @@ impl State {
     }
 
     /// The value and expiry time after a write, or `None` if it has no effect in this state.
-    fn new_entry(&mut self, register: &Register, op: &Operation) -> Option<(Value, Deadline)> {
+    fn new_entry(&mut self, register: &Register, op: &Operation) -> Option<(Value, ExpiryTime)> {
         let old = self.entry.as_ref();
-        let old_deadline = old.map_or(Deadline::Never, |entry| entry.deadline);
+        let old_expiry_time = old.map_or(ExpiryTime::Never, |entry| entry.expiry_time);
         // If the write depends on the key's presence, it happened before the old expiry time.
-        let before = if depends_on_presence(op) { old_deadline } else { Deadline::Never };
-        let fresh = Deadline::set(op.input.ttl_ms(), EffectTime::of(op), self.now, before);
+        let before = if depends_on_presence(op) { old_expiry_time } else { ExpiryTime::Never };
+        let fresh = ExpiryTime::set(op.input.ttl_ms(), EffectTime::of(op), self.now, before);
 
         Some(match &op.input {
             Input::Get(_) | Input::Delete => return None,
@@ -197,12 +197,14 @@ impl State {
             }
             Input::Incr { by } => {
                 let number = old.map_or(Some(0), |entry| entry.value.number())?;
-                (register.abstract_value(number.checked_add(*by)?.to_string()), old_deadline)
+                (register.abstract_value(number.checked_add(*by)?.to_string()), old_expiry_time)
             }
             Input::Append { value } => match old.map(|entry| &entry.value) {
-                None => (register.abstract_value(value.clone()), old_deadline),
-                Some(Value::Known(old)) => (register.abstract_value(format!("{old}{value}")), old_deadline),
-                Some(Value::Unseen) => (Value::Unseen, old_deadline),
+                None => (register.abstract_value(value.clone()), old_expiry_time),
+                Some(Value::Known(old)) => {
+                    (register.abstract_value(format!("{old}{value}")), old_expiry_time)
+                }
+                Some(Value::Unseen) => (Value::Unseen, old_expiry_time),
             },
             Input::Touch { .. } | Input::Persist => (old?.value.clone(), fresh),
         })
@@ -211,7 +213,7 @@ impl State {
     fn write(
         mut self,
         value: Value,
-        deadline: Deadline,
+        expiry_time: ExpiryTime,
         op: &Operation,
         output: Option<&Output>,
     ) -> Option<Self> {
@@ -227,10 +229,10 @@ impl State {
             return None;
         }
         let expires = if output.is_some() { op.expires } else { Expires::Unreported };
-        let deadline = deadline.narrow_to_reported(expires, op.time_ms)?;
-        self.now = self.now.max(deadline.earliest_write_ms());
+        let expiry_time = expiry_time.narrow_to_reported(expires, op.time_ms)?;
+        self.now = self.now.max(expiry_time.earliest_write_ms());
         self.floor = version.unwrap_or(self.floor);
-        self.entry = Some(Entry { value, version, deadline });
+        self.entry = Some(Entry { value, version, expiry_time });
         Some(self)
     }
 
@@ -263,7 +265,7 @@ impl State {
 
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(Entry { value, version, deadline }) = &self.entry else { return write!(f, "absent") };
+        let Some(Entry { value, version, expiry_time }) = &self.entry else { return write!(f, "absent") };
         match value {
             Value::Known(text) => write!(f, "{text:?}")?,
             Value::Unseen => write!(f, "an unobserved value")?,
@@ -271,6 +273,6 @@ impl fmt::Display for State {
         if let Some(version) = version {
             write!(f, " of version {version}")?;
         }
-        write!(f, "{deadline}")
+        write!(f, "{expiry_time}")
     }
 }

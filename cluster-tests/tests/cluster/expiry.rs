@@ -17,7 +17,7 @@ const TTL: Duration = Duration::from_secs(6);
 const LATE_MAX: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deadline_survives_leader_failure() -> anyhow::Result<()> {
+async fn expiry_time_survives_leader_failure() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let expiring = ExpiringKey::create(cluster.http(1)?).await?;
         let group = admin::group_of(cluster, "probe").await?;
@@ -33,7 +33,7 @@ async fn deadline_survives_leader_failure() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: over a second of CPU time"]
-async fn deadline_survives_full_restart() -> anyhow::Result<()> {
+async fn expiry_time_survives_full_restart() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         let expiring = ExpiringKey::create(cluster.http(1)?).await?;
         cluster.kill_all()?;
@@ -51,7 +51,7 @@ async fn deadline_survives_full_restart() -> anyhow::Result<()> {
 /// Group time does not advance during the outage, so the elapsed wall-clock time is added once at restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: over a second of CPU time"]
-async fn deadline_passes_while_every_node_is_down() -> anyhow::Result<()> {
+async fn expiry_time_passes_while_every_node_is_down() -> anyhow::Result<()> {
     with_cluster(3, Options::default(), async |cluster| {
         // One key in each of several groups, so that every node leads one of them after the restart.
         let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];

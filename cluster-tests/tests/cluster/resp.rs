@@ -112,7 +112,7 @@ async fn registers_are_linearizable(protocol: Protocol) -> anyhow::Result<()> {
         let mut fields = history.iter().filter(|op| Kind::of(&op.key) == Some(Kind::Field));
         assert!(
             fields.any(|op| op.outcome == Outcome::Ok && op.input.ttl_ms().is_some()),
-            "fields get deadlines"
+            "fields get expiry times"
         );
         assert!(
             history.iter().any(|op| op.outcome != Outcome::Ok),

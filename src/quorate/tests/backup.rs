@@ -37,9 +37,11 @@ pub(crate) fn text(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Strin
 /// clock and the clocks may differ by a millisecond.
 fn exported(cluster: &Cluster) -> Vec<String> {
     let rounded = |line: &str| {
-        let Some((before, deadline)) = line.split_once("\"expires_at_ms\":") else { return line.to_owned() };
-        let deadline: u64 = deadline.trim_end_matches('}').parse().unwrap();
-        format!("{before}{}", (deadline + 500) / 1000)
+        let Some((before, expiry_time)) = line.split_once("\"expires_at_ms\":") else {
+            return line.to_owned();
+        };
+        let expiry_time: u64 = expiry_time.trim_end_matches('}').parse().unwrap();
+        format!("{before}{}", (expiry_time + 500) / 1000)
     };
     let mut lines: Vec<String> = text(cluster, &["export"], b"").lines().map(rounded).collect();
     lines.sort();
@@ -120,7 +122,7 @@ async fn backup_restores_to_any_group_count_and_versions_increase() {
 const EXPIRING_HASHES: [(&str, usize); 2] = [("{user}small", 1), ("{user}large", 1_100_000)];
 
 /// Checks that the field `later` expires at this Unix time, and that `kept` never does.
-async fn assert_field_deadlines(cluster: &Cluster, expected: u64, step: &str) {
+async fn assert_field_expiry_times(cluster: &Cluster, expected: u64, step: &str) {
     for (key, _) in EXPIRING_HASHES {
         let read = async || {
             let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -129,15 +131,15 @@ async fn assert_field_deadlines(cluster: &Cluster, expected: u64, step: &str) {
         };
         let reply = eventually("the hash can be read", read).await;
         let seconds = reply.strip_prefix("[:").and_then(|rest| rest.strip_suffix(", :-1]"));
-        let deadline = seconds.and_then(|seconds| seconds.parse::<u64>().ok());
+        let expiry_time = seconds.and_then(|seconds| seconds.parse::<u64>().ok());
         // Elections and slow replies move the Unix time that corresponds to a group time.
-        assert!(deadline.is_some_and(|at| at.abs_diff(expected) < 120), "{key} after {step}: {reply}");
+        assert!(expiry_time.is_some_and(|at| at.abs_diff(expected) < 120), "{key} after {step}: {reply}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
-async fn field_deadlines_survive_slot_migration_failover_and_restore() {
+async fn field_expiry_times_survive_slot_migration_failover_and_restore() {
     let mut source = Cluster::of_with(3, |config| config.groups = 2).await;
     let slots = "/v1/cluster/slots?wait=30s";
     source.client(0).post(slots, r#"{"first":0,"last":16383,"to":1}"#).await.json(200);
@@ -150,11 +152,11 @@ async fn field_deadlines_survive_slot_migration_failover_and_restore() {
     }
 
     source.client(0).post(slots, r#"{"first":5474,"last":5474,"to":2}"#).await.json(200);
-    assert_field_deadlines(&source, later, "the migration").await;
+    assert_field_expiry_times(&source, later, "the migration").await;
 
     source.client(0).send("PUT", "/v1/cluster/groups/2/leader", &[], r#"{"node":3}"#).await.json(200);
     source.servers.remove(2).kill();
-    assert_field_deadlines(&source, later, "the failover").await;
+    assert_field_expiry_times(&source, later, "the failover").await;
 
     let target = Cluster::single().await;
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -163,7 +165,7 @@ async fn field_deadlines_survive_slot_migration_failover_and_restore() {
     let back_up = async || run(&source, &["backup", "create", location], b"").status.success().then_some(());
     eventually("a backup is taken", back_up).await;
     text(&target, &["backup", "restore", location], b"");
-    assert_field_deadlines(&target, later, "the restore").await;
+    assert_field_expiry_times(&target, later, "the restore").await;
 
     for cluster in [&source, &target] {
         for (key, _) in EXPIRING_HASHES {

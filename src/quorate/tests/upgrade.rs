@@ -42,12 +42,12 @@ const CONTENTS: &[(&str, &str)] = &[
 ];
 
 /// Commands that return the expiry time of a key and of a hash field.
-const DEADLINES: [&str; 2] = ["EXPIRETIME @:expiring", "HEXPIRETIME @:hash FIELDS 1 expiring"];
+const EXPIRY_TIMES: [&str; 2] = ["EXPIRETIME @:expiring", "HEXPIRETIME @:hash FIELDS 1 expiring"];
 /// The start of the year 3000, as Unix time.
-const DEADLINE_S: u64 = 32_503_680_000;
+const EXPIRY_TIME_S: u64 = 32_503_680_000;
 /// Group time never moves backwards, so expiry times appear earlier on a machine whose clock is behind the
 /// time at which the fixtures were written.
-const DEADLINE_TOLERANCE_S: u64 = 100 * 365 * 24 * 3600;
+const EXPIRY_TIME_TOLERANCE_S: u64 = 100 * 365 * 24 * 3600;
 
 /// Unpacks one archive of the fixtures into a new directory.
 fn unpack(archive: &str) -> TempDir {
@@ -64,10 +64,13 @@ async fn assert_contents(redis: &mut Redis) {
             let command = command.replace('@', name);
             assert_eq!(redis.call(&command).await, expected.replace('@', name), "{command}");
         }
-        for command in DEADLINES {
+        for command in EXPIRY_TIMES {
             let reply = redis.call(&command.replace('@', name)).await;
-            let deadline_s: u64 = reply.trim_matches(['[', ':', ']']).parse().unwrap_or_default();
-            assert!(deadline_s.abs_diff(DEADLINE_S) < DEADLINE_TOLERANCE_S, "{command} of {name}: {reply}");
+            let expiry_time_s: u64 = reply.trim_matches(['[', ':', ']']).parse().unwrap_or_default();
+            assert!(
+                expiry_time_s.abs_diff(EXPIRY_TIME_S) < EXPIRY_TIME_TOLERANCE_S,
+                "{command} of {name}: {reply}"
+            );
         }
         assert_eq!(redis.call(&format!("SELECT {database}")).await, "+OK");
         assert_eq!(redis.call("GET compressed").await, format!("\"{}\"", "ab".repeat(1000)), "{name}");

@@ -16,7 +16,7 @@ pub(crate) struct Store {
 struct Entry {
     value: String,
     version: u64,
-    deadline_ms: Option<u64>,
+    expiry_time_ms: Option<u64>,
 }
 
 impl Store {
@@ -27,14 +27,14 @@ impl Store {
 
     /// Executes one operation at this group time.
     pub(crate) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
-        if self.entries.get(key).is_some_and(|e| e.deadline_ms.is_some_and(|at| at <= now_ms)) {
+        if self.entries.get(key).is_some_and(|e| e.expiry_time_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);
         }
 
         let old = self.entries.get(key).cloned();
-        let old_deadline = old.as_ref().and_then(|entry| entry.deadline_ms);
+        let old_expiry_time = old.as_ref().and_then(|entry| entry.expiry_time_ms);
         let fresh = |ttl_ms: Option<u64>| ttl_ms.map(|ttl| now_ms + ttl);
-        let (value, deadline_ms) = match input {
+        let (value, expiry_time_ms) = match input {
             Input::Get(_) => return read_result(old.as_ref(), now_ms),
             Input::Delete => return (self.delete(key), Expires::Unreported),
             Input::Set { value, ttl_ms } => (value.clone(), fresh(*ttl_ms)),
@@ -43,11 +43,11 @@ impl Store {
             }
             Input::Cas { value, ttl_ms, .. } => (value.clone(), fresh(*ttl_ms)),
             Input::Incr { by } => match old.as_ref().map_or(Ok(0), |entry| entry.value.parse::<i64>()) {
-                Ok(number) => ((number + by).to_string(), old_deadline),
+                Ok(number) => ((number + by).to_string(), old_expiry_time),
                 Err(_) => return (Output::NotANumber, Expires::Unreported),
             },
             Input::Append { value } => {
-                (old.as_ref().map_or(String::new(), |entry| entry.value.clone()) + value, old_deadline)
+                (old.as_ref().map_or(String::new(), |entry| entry.value.clone()) + value, old_expiry_time)
             }
             Input::Touch { .. } | Input::Persist => match &old {
                 Some(entry) => (entry.value.clone(), fresh(input.ttl_ms())),
@@ -57,7 +57,7 @@ impl Store {
 
         let returned = matches!(input, Input::Incr { .. }).then(|| value.clone());
         self.version += 1;
-        let entry = Entry { value, version: self.version, deadline_ms };
+        let entry = Entry { value, version: self.version, expiry_time_ms };
         let expires = remaining_ttl(&entry, now_ms);
         self.entries.insert(key.to_owned(), entry);
 
@@ -80,7 +80,7 @@ fn read_result(entry: Option<&Entry>, now_ms: u64) -> (Output, Expires) {
 }
 
 fn remaining_ttl(entry: &Entry, now_ms: u64) -> Expires {
-    entry.deadline_ms.map_or(Expires::Never, |at| Expires::In(at - now_ms))
+    entry.expiry_time_ms.map_or(Expires::Never, |at| Expires::In(at - now_ms))
 }
 
 fn condition_holds(expect: &Expect, entry: Option<&Entry>) -> bool {

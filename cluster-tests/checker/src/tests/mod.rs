@@ -1,6 +1,6 @@
 //! Tests that the checker accepts valid histories and rejects invalid ones with the right kind of violation.
 
-mod deadlines;
+mod expiry_times;
 
 use crate::history::{Expect, Output};
 use crate::history_builder::*;

@@ -78,13 +78,16 @@ fn addresses(nodes: &[(u64, SocketAddr)]) -> Vec<SocketAddr> {
 struct KnownKey {
     version: u64,
     /// When the key expires. A key that expires while its slot is migrating may disappear without an event.
-    deadline: Option<Instant>,
+    expiry_time: Option<Instant>,
 }
 
 impl KnownKey {
     fn of(entry: &Value) -> Option<Self> {
         let left = entry["expires_in_ms"].as_u64().map(Duration::from_millis);
-        Some(Self { version: entry["version"].as_u64()?, deadline: left.map(|left| Instant::now() + left) })
+        Some(Self {
+            version: entry["version"].as_u64()?,
+            expiry_time: left.map(|left| Instant::now() + left),
+        })
     }
 }
 
@@ -175,7 +178,7 @@ impl Watcher {
     fn differs_from(&self, stored: &BTreeMap<String, KnownKey>) -> String {
         let now = Instant::now();
         let version = |known: Option<&KnownKey>| known.map(|known| known.version);
-        let is_expired = |known: &KnownKey| known.deadline.is_some_and(|ends| ends <= now);
+        let is_expired = |known: &KnownKey| known.expiry_time.is_some_and(|ends| ends <= now);
         let keys = self.copy.iter().chain(stored).filter(|(_, known)| !is_expired(known)).map(|(key, _)| key);
         let differing = keys.filter(|key| version(self.copy.get(*key)) != version(stored.get(*key)));
         let lines = differing.take(5).map(|key| {

@@ -51,7 +51,7 @@ def commands(worker, number):
     return rng.choice(
         (
             [("SET", f"{worker}:once:{number}", number)],
-            [("SET", key("session"), number, "PXAT", dataset.DEADLINE_MS + number * 60_000)],
+            [("SET", key("session"), number, "PXAT", dataset.EXPIRY_TIME_MS + number * 60_000)],
             [("DEL", key("session"), f"{worker}:once:{rng.randrange(number)}")],
             [("INCR", key("counter"))],
             [("APPEND", key("text"), f"{number},")],

@@ -10,11 +10,11 @@ import sys
 import redis
 
 # 2100-01-01, so that nothing expires in a saved dump.
-DEADLINE_MS = 4_102_444_800_000
+EXPIRY_TIME_MS = 4_102_444_800_000
 # Above 64 bytes, an element needs the general encoding of its type.
 LONG = "long" * 20
 LIBRARY = "#!lua name={}\nredis.register_function('{}', function() return {} end)"
-# Deadlines are transferred between clocks, and two servers are not read at the same instant.
+# Expiry times are transferred between clocks, and two servers are not read at the same instant.
 TTL_TOLERANCE_MS = 200
 
 
@@ -45,7 +45,7 @@ def fill(client):
 
     for value in (-7, 300, 70_000, 1 << 40):
         add("SET", f"string:{value}", value, encodings="int")
-    add("SET", "string:short", "text", "PXAT", DEADLINE_MS, encodings="embstr")
+    add("SET", "string:short", "text", "PXAT", EXPIRY_TIME_MS, encodings="embstr")
     add("SET", "string:compressed", LONG * 3, encodings="raw")
     call("PFADD", "string:hyperloglog", "a")
     add("RPUSH", "list:small", "a", 1, -5000, 1 << 40, "", encodings="listpack quicklist")
@@ -64,10 +64,10 @@ def fill(client):
         for key, value, encodings in (("small", "text", "listpackex hashtable"), ("table", LONG, "hashtable")):
             key = f"hash:{key}-with-deadlines"
             call("HSET", key, "a", 1, "b", value, "c", 3)
-            call("HPEXPIREAT", key, DEADLINE_MS, "FIELDS", 1, "a")
-            add("HPEXPIREAT", key, DEADLINE_MS + 5000, "FIELDS", 1, "b", encodings=encodings)
+            call("HPEXPIREAT", key, EXPIRY_TIME_MS, "FIELDS", 1, "a")
+            add("HPEXPIREAT", key, EXPIRY_TIME_MS + 5000, "FIELDS", 1, "b", encodings=encodings)
         call("HSET", "hash:persisted", "a", 1)
-        call("HPEXPIREAT", "hash:persisted", DEADLINE_MS, "FIELDS", 1, "a")
+        call("HPEXPIREAT", "hash:persisted", EXPIRY_TIME_MS, "FIELDS", 1, "a")
         call("HPERSIST", "hash:persisted", "FIELDS", 1, "a")
     for ms, field in enumerate("aaba", start=1):
         call("XADD", "stream:groups", f"{ms}-1", field, ms)
@@ -129,22 +129,22 @@ def libraries(client):
 
 
 def differences(old, new):
-    """Returns the keys whose type, value or deadlines differ between two servers."""
+    """Returns the keys whose type, value or expiry times differ between two servers."""
 
-    def deadlines(client, key, fields):
+    def expiry_times(client, key, fields):
         found = [client.execute_command("PEXPIRETIME", key)]
         if fields:
             found += client.execute_command("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
         return found
 
-    has_field_deadlines, found = has(old, "hpexpiretime"), []
+    has_field_expiry_times, found = has(old, "hpexpiretime"), []
     for key in set(old.execute_command("KEYS", "*")) | set(new.execute_command("KEYS", "*")):
         (kind, value), actual = read(old, key), read(new, key)
         if (kind, value) != actual:
             found.append((key, (kind, value), actual))
             continue
-        fields = list(value) if kind == "hash" and has_field_deadlines else []
-        times = deadlines(old, key, fields), deadlines(new, key, fields)
+        fields = list(value) if kind == "hash" and has_field_expiry_times else []
+        times = expiry_times(old, key, fields), expiry_times(new, key, fields)
         if any(abs(first - second) > TTL_TOLERANCE_MS for first, second in zip(*times)):
             found.append((key, *times))
     return found

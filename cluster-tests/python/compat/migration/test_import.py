@@ -134,14 +134,14 @@ def test_changes_with_every_type_and_encoding(pair):
 def test_restore_in_both_directions(pair):
     old, new = pair.raw_clients()
     dataset.fill(old)
-    # Valkey has its own format for field deadlines, and refuses that of Redis.
+    # Valkey has its own format for field expiry times, and refuses that of Redis.
     is_valkey = "valkey_version" in pair.source().info("server")
     for sender, receiver in ((old, new), (new, old)):
         for key in sender.execute_command("KEYS", "*"):
             if receiver is old and is_valkey and key.endswith(b"with-deadlines"):
                 continue
-            deadline_ms = max(sender.execute_command("PEXPIRETIME", key), 0)
-            receiver.execute_command("RESTORE", key, deadline_ms, sender.dump(key), "REPLACE", "ABSTTL")
+            expiry_time_ms = max(sender.execute_command("PEXPIRETIME", key), 0)
+            receiver.execute_command("RESTORE", key, expiry_time_ms, sender.dump(key), "REPLACE", "ABSTTL")
         differences = dataset.differences(old, new)
         assert not differences, differences
 

@@ -81,7 +81,7 @@ class Pair:
 
     def fill(self, database, version=0, field_ttls=True):
         """Writes every type, with and without a TTL, and a function library."""
-        call, deadline = self.source(database).execute_command, dataset.DEADLINE_MS + version * 10_000
+        call, expiry_time = self.source(database).execute_command, dataset.EXPIRY_TIME_MS + version * 10_000
         for name in (f"{version}", f"{version}:expiring"):
             call("SET", f"string:{name}", b"\x00\xff\r\n")
             call("PFADD", f"hyperloglog:{name}", "a", "b")
@@ -91,7 +91,7 @@ class Pair:
             call("HSET", f"hash:{name}", "a", 1, "b", dataset.LONG)
             call("HSET", f"fields:{name}", "a", 1, "b", 2, "c", 3)
             if field_ttls:
-                call("HPEXPIREAT", f"fields:{name}", deadline - 5000, "FIELDS", 2, "a", "b")
+                call("HPEXPIREAT", f"fields:{name}", expiry_time - 5000, "FIELDS", 2, "a", "b")
             for ms in range(1, 6):
                 call("XADD", f"stream:{name}", f"{ms}-1", "field", ms)
             call("XDEL", f"stream:{name}", "5-1")
@@ -99,26 +99,26 @@ class Pair:
             call("XREADGROUP", "GROUP", "workers", "ann", "COUNT", 3, "STREAMS", f"stream:{name}", ">")
             call("XGROUP", "CREATE", f"empty-stream:{name}", "workers", "$", "MKSTREAM")
         for key in call("KEYS", f"*:{version}:expiring"):
-            call("PEXPIREAT", key, deadline)
+            call("PEXPIREAT", key, expiry_time)
         call("MSET", "", version, b"\xff\x00", version, "k" * 65_536, version)
         call("FUNCTION", "LOAD", "REPLACE", dataset.library(f"library{version}", version))
 
     def fill_large(self, field_ttls=True):
         """Writes values that need several chunks, and a list that is too large for one RESTORE."""
         call, elements = self.source().execute_command, [f"{number:010000}" for number in range(40)]
-        call("SET", "large:string", "x" * (3 << 20), "PXAT", dataset.DEADLINE_MS)
+        call("SET", "large:string", "x" * (3 << 20), "PXAT", dataset.EXPIRY_TIME_MS)
         call("SADD", "large:set", *elements)
         call("ZADD", "large:zset", *[part for pair in enumerate(elements) for part in pair])
         call("HSET", "large:hash", *[part for pair in enumerate(elements) for part in pair])
         if field_ttls:
-            call("HPEXPIREAT", "large:hash", dataset.DEADLINE_MS, "FIELDS", 1, 7)
+            call("HPEXPIREAT", "large:hash", dataset.EXPIRY_TIME_MS, "FIELDS", 1, 7)
         for element in elements:
             call("XADD", "large:stream", "*", "field", element)
         call("XGROUP", "CREATE", "large:stream", "workers", 0)
         call("XREADGROUP", "GROUP", "workers", "ann", "COUNT", 3, "STREAMS", "large:stream", ">")
         for _ in range(45):
             call("RPUSH", "large:list", *elements)
-        call("PEXPIREAT", "large:list", dataset.DEADLINE_MS)
+        call("PEXPIREAT", "large:list", dataset.EXPIRY_TIME_MS)
 
     def assert_equal_contents(self):
         for database in DATABASES:

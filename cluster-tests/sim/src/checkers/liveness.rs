@@ -60,7 +60,7 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<u64, Violation> {
 }
 
 /// Migrates a key and a hash field with a TTL through all groups, and checks that the TTLs were not extended.
-pub(crate) fn check_deadline(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
+pub(crate) fn check_expiry_time(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
     if !sim.cluster.plan.faults.contains(&Fault::MoveSlots) {
         return Ok(());
     }
@@ -102,7 +102,7 @@ pub(crate) fn check_deadline(sim: &mut Simulation, number: u64) -> Result<(), Vi
         return Ok(());
     }
     let detail = format!("after {passed_ms} of {MOVING_TTL_MS} ms a key has {left_ms:?} ms left");
-    Err(Violation::new("deadline-reset", detail))
+    Err(Violation::new("expiry-time-reset", detail))
 }
 
 /// Checks the TTL of the migrated hash field, which was written at least `passed_ms` ago.
@@ -136,7 +136,7 @@ fn check_field_ttl(sim: &mut Simulation, number: u64, passed_ms: u64) -> Result<
         Some(FieldReply::Integer(left_ms)) if left_ms == -1 || left_ms > left_max_ms => {
             let detail =
                 format!("after {passed_ms} of {MOVING_TTL_MS} ms a hash field has {left_ms} ms left");
-            Err(Violation::new("deadline-reset", detail))
+            Err(Violation::new("expiry-time-reset", detail))
         }
         _ => Ok(()),
     }

@@ -50,7 +50,7 @@ pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     transactions::check_unlocked(sim)?;
     transactions::check_contention(sim)?;
     transactions::read_large_lists(sim)?;
-    liveness::check_deadline(sim, node)?;
+    liveness::check_expiry_time(sim, node)?;
     group_liveness::check(sim)?;
     readiness::check_partial_partition(sim)?;
 

@@ -55,7 +55,7 @@ catalogue! {
     10 SnapshotMissesLast "snapshot-misses-last"
         "a snapshot omits the last write before it",
     11 SnapshotForgetsDeadlines "snapshot-forgets-deadlines"
-        "a snapshot keeps no deadlines: restored keys never expire",
+        "a snapshot keeps no expiry times: restored keys never expire",
     12 ExpireByOwnClock "expire-by-own-clock"
         "a replica expires keys by its own wall clock instead of group time",
     13 RetryProposed "retry-proposed"
@@ -142,7 +142,7 @@ catalogue! {
     53 ForgetCollectionChanges "forget-collection-changes"
         "a slot migration misses the changes to a large collection that it has already copied",
     54 SnapshotForgetsFieldDeadlines "snapshot-forgets-field-deadlines"
-        "a snapshot stores hashes without the deadlines of their fields",
+        "a snapshot stores hashes without the expiry times of their fields",
     55 DiscardLateHeartbeats "discard-late-heartbeats"
         "a leader ignores a heartbeat response that takes longer than the heartbeat interval",
     56 NeverReroute "never-reroute"

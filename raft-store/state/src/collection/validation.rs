@@ -28,7 +28,7 @@ impl Collection {
         match self {
             Self::Hash(hash) if list > 0 => require(
                 hash.are_expiry_times_valid_from(list, start),
-                "hash: a deadline is malformed, duplicate, out of order or without a field",
+                "hash: an expiry time is malformed, duplicate, out of order or without a field",
             ),
             Self::Hash(fields) => {
                 require(fields.is_valid_from(start), "hash: a field is malformed, duplicate or out of order")
@@ -69,7 +69,7 @@ impl Collection {
                 let set = &expiry_times.scored;
                 require(
                     !set.is_empty() && set.scores.as_ref().is_none_or(|scores| scores.len() == set.len()),
-                    "hash: a deadline is missing",
+                    "hash: an expiry time is missing",
                 )
             }
             Self::Set(_) | Self::List(_) => Ok(()),

@@ -461,7 +461,7 @@ fn field_op() -> impl Strategy<Value = FieldOp> {
 
 fn expire_only() -> impl Strategy<Value = ExpireCondition> {
     use ExpireCondition::*;
-    prop::sample::select(vec![Always, WithoutDeadline, WithDeadline, Later, Sooner, SoonerThanExisting])
+    prop::sample::select(vec![Always, WithoutExpiryTime, WithExpiryTime, Later, Sooner, SoonerThanExisting])
 }
 
 fn decimal() -> impl Strategy<Value = String> {

@@ -79,9 +79,9 @@ pub enum ExpireCondition {
     #[default]
     Always,
     /// The key has no expiry time (`NX`).
-    WithoutDeadline,
+    WithoutExpiryTime,
     /// The key has an expiry time (`XX`).
-    WithDeadline,
+    WithExpiryTime,
     /// The new expiry time is later (`GT`).
     Later,
     /// The new expiry time is sooner (`LT`).
@@ -95,8 +95,8 @@ impl ExpireCondition {
         let never = |expiry_time: Option<u64>| expiry_time.unwrap_or(u64::MAX);
         match self {
             Self::Always => true,
-            Self::WithoutDeadline => current.is_none(),
-            Self::WithDeadline => current.is_some(),
+            Self::WithoutExpiryTime => current.is_none(),
+            Self::WithExpiryTime => current.is_some(),
             Self::Later => never(new) > never(current),
             Self::Sooner => never(new) < never(current),
             Self::SoonerThanExisting => current.is_some() && never(new) < never(current),

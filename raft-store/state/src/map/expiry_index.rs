@@ -31,7 +31,7 @@ const _: () = assert!(EXPIRY_TIME_MS_MAX.leading_zeros() >= SLOT_BITS && SLOTS.i
 
 impl ExpiryItem {
     pub(crate) fn new(expiry_time_ms: u64, slot: Slot, hash: KeyHash) -> Self {
-        debug_assert!(expiry_time_ms <= EXPIRY_TIME_MS_MAX, "deadlines are capped when they are set");
+        debug_assert!(expiry_time_ms <= EXPIRY_TIME_MS_MAX, "expiry times are capped when they are set");
         let upper = expiry_time_ms << SLOT_BITS | u64::from(slot);
         Self((upper >> 32) as u32, upper as u32, hash)
     }

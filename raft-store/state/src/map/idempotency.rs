@@ -83,7 +83,7 @@ impl Keyspace {
     /// inequality).
     fn time_until_below(&self, usage: Usage, bytes: u64) -> u64 {
         let now_total_ms = u128::from(usage.bytes) * u128::from(self.time_ms());
-        let left_total_ms = usage.deadlines_ms.saturating_sub(now_total_ms);
+        let left_total_ms = usage.expiry_time_sum_ms.saturating_sub(now_total_ms);
         left_total_ms.div_ceil(bytes.into()).min(IDEMPOTENCY_TTL_MS.into()) as u64
     }
 

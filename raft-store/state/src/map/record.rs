@@ -431,7 +431,7 @@ impl<'a> Input<'a> {
             expiry_time = Some(modified_ms.wrapping_add(self.varint()?));
         }
         if expiry_time > Some(EXPIRY_TIME_MS_MAX) {
-            return Err(DecodeError::Invalid("deadline"));
+            return Err(DecodeError::Invalid("expiry time"));
         }
         let is_lock = flags & IS_LOCK != 0;
         if is_lock && expiry_time.is_none() {

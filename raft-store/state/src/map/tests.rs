@@ -322,7 +322,7 @@ fn large_value_is_shared_by_reads_and_ttl_updates() {
     assert!(!entry.as_bytes().as_ptr_range().contains(&read(&map)), "the entry's buffer is kept alive");
     let before = read(&map);
     apply(&mut map, 2, &[Command::Persist(Persist { key: numbered(1), condition: Condition::None })]);
-    assert_eq!(read(&map), before, "a new deadline copies no large value");
+    assert_eq!(read(&map), before, "a new expiry time copies no large value");
 }
 
 #[test]

@@ -33,15 +33,16 @@ pub struct Usage {
     /// The sum of the entries' expiry times, in ms of group time. The expiry time of an idempotency record
     /// counts once for each byte of the record. When the budget for records is full, the group can then
     /// compute when enough bytes will have expired.
-    pub deadlines_ms: u128,
+    pub expiry_time_sum_ms: u128,
 }
 
 impl Usage {
     fn one(namespace: NamespaceId, EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
         let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
-        let deadlines_ms = expiry_time.map_or(0, |expiry_time| u128::from(expiry_time) * u128::from(weight));
+        let expiry_time_sum_ms =
+            expiry_time.map_or(0, |expiry_time| u128::from(expiry_time) * u128::from(weight));
         let lock_bytes = if is_lock { bytes } else { 0 };
-        Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), deadlines_ms }
+        Self { keys: 1, bytes, lock_bytes, expiring: expiry_time.is_some().into(), expiry_time_sum_ms }
     }
 }
 
@@ -54,7 +55,7 @@ impl Add for Usage {
             bytes: self.bytes + other.bytes,
             lock_bytes: self.lock_bytes + other.lock_bytes,
             expiring: self.expiring + other.expiring,
-            deadlines_ms: self.deadlines_ms + other.deadlines_ms,
+            expiry_time_sum_ms: self.expiry_time_sum_ms + other.expiry_time_sum_ms,
         }
     }
 }
@@ -68,7 +69,7 @@ impl Sub for Usage {
             bytes: self.bytes - other.bytes,
             lock_bytes: self.lock_bytes - other.lock_bytes,
             expiring: self.expiring - other.expiring,
-            deadlines_ms: self.deadlines_ms - other.deadlines_ms,
+            expiry_time_sum_ms: self.expiry_time_sum_ms - other.expiry_time_sum_ms,
         }
     }
 }
@@ -221,12 +222,12 @@ mod tests {
         for (namespace, size) in entries {
             usage.add(namespace, size);
         }
-        let count = |keys, lock_bytes, expiring, deadlines_ms| Usage {
+        let count = |keys, lock_bytes, expiring, expiry_time_sum_ms| Usage {
             keys,
             bytes: 10 * keys,
             lock_bytes,
             expiring,
-            deadlines_ms,
+            expiry_time_sum_ms,
         };
         let expected = [count(2, 0, 1, 3), count(2, 20, 2, 9), count(0, 0, 0, 0), count(1, 0, 0, 0)];
         assert_eq!((usage.all().keys, [0, 7, 8, 9].map(|namespace| usage.of(namespace))), (5, expected));

@@ -47,13 +47,13 @@ pub(super) fn read(
             }
         }
         _ => {
-            input.u64()?; // The earliest deadline.
+            input.u64()?; // The earliest expiry time.
             let mut triples = PackedElements::new(PackedEncoding::Listpack, string(input, budget)?)?;
             while let Some(field) = triples.next_element()? {
                 let value = triples.required_element()?;
                 let text = triples.required_element()?;
                 let expiry_time_ms = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-                let expiry_time_ms: u64 = expiry_time_ms.ok_or(DecodeError::Invalid("field deadline"))?;
+                let expiry_time_ms: u64 = expiry_time_ms.ok_or(DecodeError::Invalid("field expiry time"))?;
                 loader.add(field, &value, (expiry_time_ms > 0).then_some(expiry_time_ms), budget)?;
             }
         }

@@ -84,7 +84,7 @@ fn decode_value<'a>(
     if !is_exempt {
         collection.check()?;
         if collection.field_expiry_time() != record.field_expiry_time {
-            return Err(DecodeError::Invalid("field deadline of an entry"));
+            return Err(DecodeError::Invalid("field expiry time of an entry"));
         }
     }
     Ok(RecordValue::Collection(collection))

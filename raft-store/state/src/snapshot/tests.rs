@@ -96,10 +96,10 @@ fn header(format: u8, version: u64) -> Vec<u8> {
 
 fn entry() -> Vec<u8> {
     let entry = [
-        &[0b0111, 1][..], // a media type and a deadline; key length
+        &[0b0111, 1][..], // a media type and an expiry time; key length
         b"k",
         &[1, 100],     // version, created
-        &[0xf4, 0x03], // deadline: 500 ms after it was modified
+        &[0xf4, 0x03], // expiry time: 500 ms after it was modified
         b"\x09image/png",
         b"\x01v",
     ];

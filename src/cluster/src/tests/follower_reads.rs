@@ -27,7 +27,7 @@ async fn assert_value(node: &ClusterNode, name: &str, expected: Option<&'static 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn follower_never_returns_a_key_after_its_deadline() {
+async fn follower_never_returns_a_key_after_its_expiry_time() {
     let cluster = TestCluster::start().await;
     let follower = follower_of(&cluster, 1).await;
     let name = name_in(follower, 1);
@@ -36,7 +36,7 @@ async fn follower_never_returns_a_key_after_its_deadline() {
         expiring.expiry = Expiry::AfterMs(20);
         let written = write(follower, Command::Set(expiring)).await.unwrap();
         let leader = cluster.at(cluster.leader(1).await);
-        until("the deadline has passed", || leader.storage().time_of(1) > written.time_ms + 20).await;
+        until("the expiry time has passed", || leader.storage().time_of(1) > written.time_ms + 20).await;
         assert_value(follower, &name, None).await;
     }
 }

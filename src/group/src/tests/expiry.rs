@@ -31,7 +31,7 @@ fn expiry_time_of(replies: &Replies) -> u64 {
 /// Asserts that a result contains the key if and only if its time is before the expiry time.
 fn assert_consistent_with_time(lookups: &QueryResult, expiry_time: u64) {
     let seen = value(lookups).is_some();
-    assert_eq!(seen, lookups.time_ms < expiry_time, "deadline {expiry_time}: {lookups:?}");
+    assert_eq!(seen, lookups.time_ms < expiry_time, "expiry time {expiry_time}: {lookups:?}");
 }
 
 async fn read_until_expired(rig: Arc<TestGroup>, expiry_time: u64, lease: bool) {
@@ -67,7 +67,7 @@ async fn expired_key_never_reappears_across_leader_changes() {
 }
 
 async fn past(group: &Group, expiry_time: u64) {
-    until("the replica's clock passes the deadline", || group.now_ms() > expiry_time).await;
+    until("the replica's clock passes the expiry time", || group.now_ms() > expiry_time).await;
 }
 
 /// The expiry time has passed by the leader's clock but not in group time. The read must not report the key

@@ -99,7 +99,7 @@ async fn page_is_consistent_with_its_time() {
         assert!(Instant::now() < ends, "it never expired");
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };
         let shown = values(&result).len();
-        assert_eq!(shown == 1, result.time_ms < *expiry_time, "deadline {expiry_time}: {result:?}");
+        assert_eq!(shown == 1, result.time_ms < *expiry_time, "expiry time {expiry_time}: {result:?}");
         expired = expired + 1 - shown;
         assert!(expired == 0 || shown == 0, "it came back");
     }

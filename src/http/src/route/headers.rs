@@ -29,7 +29,7 @@ pub(crate) const GROUP: HeaderSpec = always("X-Quorate-Group", "integer", "The g
 pub(crate) const TIME: HeaderSpec = always(
     "X-Quorate-Time-Ms",
     "integer",
-    "Group time of the response, in milliseconds. Deadlines use this clock",
+    "Group time of the response, in milliseconds. Expiry times use this clock",
 );
 pub(crate) const CLUSTER_TIME: HeaderSpec = sometimes(
     "X-Quorate-Cluster-Time-Ms",

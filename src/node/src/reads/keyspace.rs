@@ -86,7 +86,7 @@ impl KeyCount {
     fn of(counts: &[(Usage, u64)]) -> Self {
         let all = counts.iter().fold(Usage::default(), |all, (count, _)| all + *count);
         let left_ms = |(count, time_ms): &(Usage, u64)| {
-            count.deadlines_ms.saturating_sub(u128::from(count.expiring) * u128::from(*time_ms))
+            count.expiry_time_sum_ms.saturating_sub(u128::from(count.expiring) * u128::from(*time_ms))
         };
         let ttls_ms: u128 = counts.iter().map(left_ms).sum();
         let ttl_ms = (ttls_ms / u128::from(all.expiring.max(1))) as u64;

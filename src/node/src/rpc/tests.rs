@@ -120,9 +120,10 @@ fn response() -> impl Strategy<Value = GroupResponse> {
     let keys = vec(lookup(), 0..5).prop_map(QueryOutput::Keys);
     let page = (vec((key(), option::of(entry())), 0..5), option::of(position()), option::of(any::<u64>()))
         .prop_map(|(found, next, expiry_time)| QueryOutput::Page(KeyPage { found, next, expiry_time }));
-    let count = any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], deadlines_ms)| {
-        Usage { keys, bytes, lock_bytes, expiring, deadlines_ms }
-    });
+    let count =
+        any::<([u64; 4], u128)>().prop_map(|([keys, bytes, lock_bytes, expiring], expiry_time_sum_ms)| {
+            Usage { keys, bytes, lock_bytes, expiring, expiry_time_sum_ms }
+        });
     let count = btree_map(any::<u16>(), count, 0..3).prop_map(QueryOutput::Count);
     let compared = any::<bool>().prop_map(QueryOutput::Compared);
     let changes = option::of(changes()).prop_map(QueryOutput::Changes);

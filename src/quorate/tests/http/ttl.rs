@@ -61,7 +61,7 @@ async fn raw_put_takes_its_ttl_from_the_query_or_cache_control() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn touch_and_persist_move_the_deadline() {
+async fn touch_and_persist_move_the_expiry_time() {
     let namespace = Namespace::new().await;
     let client = &namespace.client;
     client.patch(PATH, r#"{"op":"touch","ttl_ms":1000}"#).await.not_applied(404, "miss");

@@ -58,14 +58,14 @@ fn waiting() -> ttl::Ttl {
 }
 
 #[test]
-fn ttl_script_reads_a_key_around_its_deadline() {
+fn ttl_script_reads_a_key_around_its_expiry_time() {
     let mut ttl = waiting();
     let mut sampler = sampler();
     sampler.now_ns = 1480 * MS;
     assert_eq!(
         ttl.next(&mut sampler),
         Step::Wait(Duration::from_millis(5)),
-        "reads start 15 ms before the deadline"
+        "reads start 15 ms before the expiry time"
     );
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1490));
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1900), "a late step still reads the key");
@@ -82,7 +82,7 @@ fn ttl_script_rereads_an_expired_key_briefly() {
 }
 
 #[test]
-fn ttl_script_stops_writing_at_its_deadline_limit() {
+fn ttl_script_stops_writing_at_its_expiry_time_limit() {
     let mut ttl = ttl::Ttl::default();
     let mut sampler = sampler();
     for number in 0..10 {

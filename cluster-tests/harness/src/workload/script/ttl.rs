@@ -28,20 +28,20 @@ const POLL_PAUSE: Duration = Duration::from_millis(1);
 const WAIT_NS_MAX: u64 = 10_000_000;
 /// Maximum number of expiry times that a client tracks. At the limit it only reads, because keys that are
 /// constantly rewritten never reach their expiry times.
-const DEADLINES_MAX: usize = 6;
+const EXPIRY_TIMES_MAX: usize = 6;
 
 /// The TTL script.
 #[derive(Debug, Default)]
 pub(super) struct Ttl {
     uses_hash_fields: bool,
     seen: LastSeen,
-    deadlines: Vec<Deadline>,
+    expiry_times: Vec<ExpiryTime>,
 }
 
 /// A key that this client tracks: its expected expiry time (`at`), and until when to poll it, in ns on the
 /// history's clock.
 #[derive(Debug)]
-struct Deadline {
+struct ExpiryTime {
     key: String,
     at: u64,
     until: u64,
@@ -50,18 +50,18 @@ struct Deadline {
 impl Script for Ttl {
     fn next(&mut self, sampler: &mut Sampler) -> Step {
         let now = sampler.now_ns;
-        self.deadlines.retain(|deadline| deadline.until > now);
-        let soonest = self.deadlines.iter().min_by_key(|deadline| deadline.at);
-        match soonest.map(|deadline| (deadline, deadline.at.saturating_sub(NEAR_NS))) {
-            Some((Deadline { key, at, .. }, _)) if *at <= now => {
-                Step::One(key.clone(), after_deadline(sampler))
+        self.expiry_times.retain(|expiry_time| expiry_time.until > now);
+        let soonest = self.expiry_times.iter().min_by_key(|expiry_time| expiry_time.at);
+        match soonest.map(|expiry_time| (expiry_time, expiry_time.at.saturating_sub(NEAR_NS))) {
+            Some((ExpiryTime { key, at, .. }, _)) if *at <= now => {
+                Step::One(key.clone(), after_expiry_time(sampler))
             }
             Some((_, near)) if near <= now && sampler.percent(50) => Step::Wait(POLL_PAUSE),
-            Some((Deadline { key, .. }, near)) if near <= now => {
-                Step::One(key.clone(), before_deadline(sampler))
+            Some((ExpiryTime { key, .. }, near)) if near <= now => {
+                Step::One(key.clone(), before_expiry_time(sampler))
             }
             Some((_, near)) if near - now < WAIT_NS_MAX => Step::Wait(Duration::from_nanos(near - now)),
-            _ if self.deadlines.len() < DEADLINES_MAX => self.random_step(sampler),
+            _ if self.expiry_times.len() < EXPIRY_TIMES_MAX => self.random_step(sampler),
             _ if sampler.percent(80) => Step::Wait(POLL_PAUSE),
             _ => Step::One(self.key(sampler), Input::Get(sampler.consistency())),
         }
@@ -82,13 +82,13 @@ impl Script for Ttl {
             (Expires::Never, _) => None,
             (Expires::Unreported, _) => return self.seen_gone(done),
         };
-        self.deadlines.retain(|deadline| deadline.key != done.key);
-        let deadline = |left_ms| {
+        self.expiry_times.retain(|expiry_time| expiry_time.key != done.key);
+        let expiry_time = |left_ms| {
             let at = done.return_ns + left_ms * NS_PER_MS;
-            Deadline { key: done.key.clone(), at, until: at + UNSEEN_NS }
+            ExpiryTime { key: done.key.clone(), at, until: at + UNSEEN_NS }
         };
-        self.deadlines.extend(left_ms.map(deadline));
-        self.deadlines.truncate(DEADLINES_MAX);
+        self.expiry_times.extend(left_ms.map(expiry_time));
+        self.expiry_times.truncate(EXPIRY_TIMES_MAX);
     }
 }
 
@@ -104,8 +104,10 @@ impl Ttl {
     /// Once a key was seen absent, polls it only briefly, to check that it does not reappear.
     fn seen_gone(&mut self, done: &Operation) {
         let gone = matches!(done.output, Some(Output::Read(None) | Output::Missing));
-        for deadline in self.deadlines.iter_mut().filter(|deadline| gone && deadline.key == done.key) {
-            deadline.until = deadline.at + NEAR_NS;
+        for expiry_time in
+            self.expiry_times.iter_mut().filter(|expiry_time| gone && expiry_time.key == done.key)
+        {
+            expiry_time.until = expiry_time.at + NEAR_NS;
         }
     }
 
@@ -131,7 +133,7 @@ impl Ttl {
 
 /// An operation for just before an expiry time. Almost always a read, because a fast client's writes would
 /// keep every key from expiring.
-fn before_deadline(sampler: &mut Sampler) -> Input {
+fn before_expiry_time(sampler: &mut Sampler) -> Input {
     match sampler.below(1000) {
         0..3 => Input::Touch { ttl_ms: sampler.log_between(TTL_MS_MIN, TTL_MS_MAX) },
         3..6 => Input::Persist,
@@ -144,7 +146,7 @@ fn before_deadline(sampler: &mut Sampler) -> Input {
 
 /// An operation for after an expiry time: mostly reads at all consistency levels, and sometimes a write that
 /// depends on the key's presence.
-fn after_deadline(sampler: &mut Sampler) -> Input {
+fn after_expiry_time(sampler: &mut Sampler) -> Input {
     match sampler.below(100) {
         0..4 => Input::Touch { ttl_ms: sampler.log_between(TTL_MS_MIN, TTL_MS_MAX) },
         4..8 => Input::Cas { expect: Expect::Absent, value: sampler.value(), ttl_ms: Some(TTL_MS_MAX) },

@@ -44,7 +44,7 @@ struct Live {
     value: Value,
     version: u64,
     /// The expiry time, in ms of group time.
-    deadline: Option<u64>,
+    expiry_time: Option<u64>,
     written: u64,
 }
 
@@ -119,12 +119,12 @@ impl Store {
     fn live(&self, key: &str) -> Option<Live> {
         let now = self.now_ms;
         let live = self.entries.get(key)?.now.clone()?;
-        let deadline = match (live.deadline, self.fault) {
-            (Some(deadline), Fault::ExpireEarly) => Some(deadline - (deadline - live.written) / 2),
-            (Some(deadline), Fault::ExpireLate) => Some(deadline + EXPIRES_LATE_MS),
-            (deadline, _) => deadline,
+        let expiry_time = match (live.expiry_time, self.fault) {
+            (Some(expiry_time), Fault::ExpireEarly) => Some(expiry_time - (expiry_time - live.written) / 2),
+            (Some(expiry_time), Fault::ExpireLate) => Some(expiry_time + EXPIRES_LATE_MS),
+            (expiry_time, _) => expiry_time,
         };
-        deadline.is_none_or(|deadline| now < deadline).then_some(live)
+        expiry_time.is_none_or(|expiry_time| now < expiry_time).then_some(live)
     }
 
     fn get(&mut self, item: &Value, is_local: bool) -> Value {
@@ -135,7 +135,7 @@ impl Store {
             _ => self.live(key),
         };
         let age = is_local.then_some(0);
-        let Some(Live { mut value, version, deadline, .. }) = seen else {
+        let Some(Live { mut value, version, expiry_time, .. }) = seen else {
             let mut miss = not_applied(404, "miss");
             (miss["time_ms"], miss["staleness_ms"]) = (self.now_ms.into(), age.into());
             return miss;
@@ -145,7 +145,7 @@ impl Store {
             text.replace_range(HUGE_BYTES - 1..HUGE_BYTES, "!");
             value = text.into();
         }
-        let left = deadline.map(|deadline| deadline.saturating_sub(self.now_ms));
+        let left = expiry_time.map(|expiry_time| expiry_time.saturating_sub(self.now_ms));
         json!({"status": 200, "value": value, "version": version, "time_ms": self.now_ms,
                "staleness_ms": age, "expires_in_ms": left})
     }
@@ -185,21 +185,21 @@ impl Store {
         self.version += 1;
         let version = self.version;
         let now = self.now_ms;
-        let old_deadline = live.as_ref().and_then(|live| live.deadline);
+        let old_expiry_time = live.as_ref().and_then(|live| live.expiry_time);
         let given = item["ttl_ms"].as_u64().map(|ttl| now + ttl);
-        let deadline = match &*op {
+        let expiry_time = match &*op {
             "set" | "touch" => given,
             "persist" => None,
-            _ => old_deadline,
+            _ => old_expiry_time,
         };
         let old = live.as_ref().map(|live| live.value.clone());
         let (value, returned) = self.value(&op, old, item);
         let lost = self.triggers(Fault::LoseWrite) || (op == "append" && self.triggers(Fault::LoseAppend));
         if !lost {
-            let new = Live { value, version, deadline, written: now };
+            let new = Live { value, version, expiry_time, written: now };
             self.entries.insert(key, Entry { now: Some(new), before: live.clone() });
         }
-        let mut result = self.written(version, live.is_none(), deadline);
+        let mut result = self.written(version, live.is_none(), expiry_time);
         result["value"] = returned;
         result
     }
@@ -223,9 +223,9 @@ impl Store {
         }
     }
 
-    fn written(&self, version: u64, created: bool, deadline: Option<u64>) -> Value {
+    fn written(&self, version: u64, created: bool, expiry_time: Option<u64>) -> Value {
         let now = self.now_ms;
-        let left = deadline.map(|deadline| deadline - now);
+        let left = expiry_time.map(|expiry_time| expiry_time - now);
         json!({"status": 200, "version": version, "created": created, "time_ms": now, "expires_in_ms": left})
     }
 }

@@ -93,8 +93,8 @@ fn redis_command_encoding_is_stable() {
     }
     let rules = [
         ExpireCondition::Always,
-        ExpireCondition::WithoutDeadline,
-        ExpireCondition::WithDeadline,
+        ExpireCondition::WithoutExpiryTime,
+        ExpireCondition::WithExpiryTime,
         ExpireCondition::Later,
         ExpireCondition::Sooner,
     ];

@@ -62,7 +62,7 @@ fn expire_conditions_treat_no_expiry_time_as_latest() {
     assert_eq!(fixture.rejected(expire(5, Always)), Rejection::Missing);
     fixture.run(set("v"));
     let before = fixture.entry();
-    assert_eq!(fixture.rejected(expire(500, WithDeadline)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(expire(500, WithExpiryTime)), Rejection::ConditionNotMet);
     assert_eq!(
         fixture.rejected(expire(500, Later)),
         Rejection::ConditionNotMet,
@@ -72,20 +72,20 @@ fn expire_conditions_treat_no_expiry_time_as_latest() {
     let expiry_time = fixture.expiry_time_in(500);
     assert_eq!(fixture.written(expire(500, Sooner)).expiry_time, expiry_time);
     assert_eq!(fixture.entry(), Entry { version: 2, expiry_time, ..before });
-    assert_eq!(fixture.rejected(expire(600, WithoutDeadline)), Rejection::ConditionNotMet);
+    assert_eq!(fixture.rejected(expire(600, WithoutExpiryTime)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(400, Later)), Rejection::ConditionNotMet);
     assert_eq!(fixture.rejected(expire(600, Sooner)), Rejection::ConditionNotMet);
-    for (ttl_ms, only) in [(600, Later), (300, Sooner), (200, WithDeadline), (900, Always)] {
+    for (ttl_ms, only) in [(600, Later), (300, Sooner), (200, WithExpiryTime), (900, Always)] {
         let expiry_time = fixture.expiry_time_in(ttl_ms);
         assert_eq!(fixture.written(expire(ttl_ms, only)).expiry_time, expiry_time, "{only:?}");
     }
     fixture.run(persist(Condition::None));
     let expiry_time = fixture.expiry_time_in(100);
-    assert_eq!(fixture.written(expire(100, WithoutDeadline)).expiry_time, expiry_time);
+    assert_eq!(fixture.written(expire(100, WithoutExpiryTime)).expiry_time, expiry_time);
     assert_eq!(
         fixture.rejected(expire(90, Later)),
         Rejection::ConditionNotMet,
-        "an equal deadline is not later"
+        "an equal expiry time is not later"
     );
     assert_eq!(fixture.rejected(expire(80, Sooner)), Rejection::ConditionNotMet, "nor sooner");
     assert_eq!(fixture.entry().expiry_time, expiry_time);

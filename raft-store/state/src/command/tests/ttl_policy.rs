@@ -46,7 +46,7 @@ fn default_ttl_applies_to_every_creating_command() {
         None,
         "an explicit Never overrides the default TTL"
     );
-    assert_eq!(fixture.ttl_ms_after(incr(1, None)), None, "an existing key keeps its deadline");
+    assert_eq!(fixture.ttl_ms_after(incr(1, None)), None, "an existing key keeps its expiry time");
     assert_eq!(fixture.ttl_ms_after(set_for(Expiry::JitteredMs(900))), Some(900));
     assert_eq!(fixture.ttl_ms_after(persist(Condition::None)), None);
 }

@@ -138,7 +138,7 @@ fn field_expiry_times_are_converted_between_clocks() {
     scratch.add(&key("h"), Some(entry(&source, "h")), 110);
     scratch.add(&key("other"), None, 110);
     scratch.run(&on("h", "hset g v"));
-    assert_eq!(scratch.commands(), [on("h", "hset g v")], "writing the result would move the deadline");
+    assert_eq!(scratch.commands(), [on("h", "hset g v")], "writing the result would move the expiry time");
     scratch.run(&Command::Rename(Rename { from: key("h"), to: key("other"), if_absent: false }));
     apply(&mut target, 7_001, &scratch.commands());
     assert_eq!(entry(&target, "other").content.field_expiry_time(), Some(7_041));

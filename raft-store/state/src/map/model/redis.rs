@@ -23,13 +23,15 @@ impl Model {
         let new = self.after(c.ttl_ms);
         let allowed = match (c.only, old.expiry_time) {
             (ExpireCondition::Always, _) => true,
-            (ExpireCondition::WithoutDeadline | ExpireCondition::Sooner, None) => true,
+            (ExpireCondition::WithoutExpiryTime | ExpireCondition::Sooner, None) => true,
             (
-                ExpireCondition::WithDeadline | ExpireCondition::Later | ExpireCondition::SoonerThanExisting,
+                ExpireCondition::WithExpiryTime
+                | ExpireCondition::Later
+                | ExpireCondition::SoonerThanExisting,
                 None,
             ) => false,
-            (ExpireCondition::WithoutDeadline, Some(_)) => false,
-            (ExpireCondition::WithDeadline, Some(_)) => true,
+            (ExpireCondition::WithoutExpiryTime, Some(_)) => false,
+            (ExpireCondition::WithExpiryTime, Some(_)) => true,
             (ExpireCondition::Later, Some(old)) => new > old,
             (ExpireCondition::Sooner | ExpireCondition::SoonerThanExisting, Some(old)) => new < old,
         };

@@ -185,9 +185,9 @@ fn count_reports_expiring_keys_and_expiry_times() {
     let expiring = [with("a", Expiry::AfterMs(10)), with("b", Expiry::AfterMs(30)), with("c", Expiry::Never)];
     let mut map = filled(100, &expiring);
     let count = |map: &TtlMap| {
-        let Usage { keys, bytes, expiring, deadlines_ms, .. } = map.view().count(&[ALL]).unwrap()[&0];
+        let Usage { keys, bytes, expiring, expiry_time_sum_ms, .. } = map.view().count(&[ALL]).unwrap()[&0];
         assert!(bytes > 0);
-        (keys, expiring, deadlines_ms)
+        (keys, expiring, expiry_time_sum_ms)
     };
     assert_eq!(count(&map), (3, 2, 110 + 130));
     map.apply(&packed(110, 0, &[with("b", Expiry::Never)])).unwrap();

@@ -48,13 +48,13 @@ fn parse_condition(options: &[Bytes]) -> Result<ExpireCondition, Value> {
             Err(Value::err("NX and XX, GT or LT options at the same time are not compatible"))
         }
         (_, _, true, true) => Err(Value::err("GT and LT options at the same time are not compatible")),
-        (true, ..) => Ok(ExpireCondition::WithoutDeadline),
+        (true, ..) => Ok(ExpireCondition::WithoutExpiryTime),
         // A key without an expiry time counts as expiring last, so `GT` never matches it, with or
         // without `XX`.
         (_, _, true, _) => Ok(ExpireCondition::Later),
         (_, true, _, true) => Ok(ExpireCondition::SoonerThanExisting),
         (_, _, _, true) => Ok(ExpireCondition::Sooner),
-        (_, true, ..) => Ok(ExpireCondition::WithDeadline),
+        (_, true, ..) => Ok(ExpireCondition::WithExpiryTime),
         _ => Ok(ExpireCondition::Always),
     }
 }

@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::command_log::{CommandLog, remove_trim_limit};
-use super::deadline_shift::{shift, shift_command, shift_fields, unshift};
+use super::expiry_shift::{shift, shift_command, shift_fields, unshift};
 use super::failed;
 use crate::limits::{FIRST_START_BATCH_COMMANDS, FIRST_START_TIMEOUT};
 use crate::rdb;
@@ -44,7 +44,7 @@ pub(super) struct Loader<'a> {
     node: &'a ClusterNode,
     /// The Redis front end that executes the replayed commands. It has no listener.
     resp: Resp,
-    /// Whether commands may follow a dump. Expiry times are then [shifted](super::deadline_shift).
+    /// Whether commands may follow a dump. Expiry times are then [shifted](super::expiry_shift).
     has_commands: bool,
     has_field_expiry_times: bool,
     keys: Vec<CopiedKey>,

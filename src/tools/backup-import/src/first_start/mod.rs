@@ -7,7 +7,7 @@
 //! and then renamed.
 
 mod command_log;
-mod deadline_shift;
+mod expiry_shift;
 mod loader;
 mod old_files;
 mod redis_files;

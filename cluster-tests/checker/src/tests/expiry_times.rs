@@ -5,7 +5,7 @@ use super::*;
 use crate::history::Expires;
 
 #[test]
-fn key_expires_at_its_deadline_in_group_time() {
+fn key_expires_at_its_expiry_time_in_group_time() {
     let write = at_time(with_ttl(set(0, 1, "a", 1), 50), 1000);
     accepted(&[
         write.clone(),
@@ -21,7 +21,7 @@ fn key_expires_at_its_deadline_in_group_time() {
 }
 
 #[test]
-fn deadline_of_an_unknown_write_is_inferred_from_reads() {
+fn expiry_time_of_an_unknown_write_is_inferred_from_reads() {
     let write = with_ttl(set_unknown(0, "a"), 50);
     let other = at_time(set(0, 1, "b", 1), 1000);
     let seen = |time| at_time(read(2, 3, Some(("a", 2))), time);
@@ -35,7 +35,7 @@ fn deadline_of_an_unknown_write_is_inferred_from_reads() {
 }
 
 #[test]
-fn increment_keeps_the_deadline_and_restarts_after_expiry() {
+fn increment_keeps_the_expiry_time_and_restarts_after_expiry() {
     let first = at_time(with_ttl(set(0, 1, "5", 1), 50), 1000);
     let add = |time, sum| at_time(incr(2, 3, 1, Some((sum, 2))), time);
     let sum = |time, sum| at_time(read(4, 5, Some((sum, 2))), time);
@@ -53,7 +53,7 @@ fn increment_keeps_the_deadline_and_restarts_after_expiry() {
 }
 
 #[test]
-fn touch_and_persist_move_the_deadline() {
+fn touch_and_persist_move_the_expiry_time() {
     let first = at_time(with_ttl(set(0, 1, "a", 1), 50), 1000);
     let change = |input, time| at_time(op(2, 3, input, Some(written(2)), Outcome::Ok), time);
     let touch = |time| change(Input::Touch { ttl_ms: 50 }, time);
@@ -88,7 +88,7 @@ fn conditional_write_respects_expiry() {
 }
 
 #[test]
-fn reported_ttl_must_match_the_deadline() {
+fn reported_ttl_must_match_the_expiry_time() {
     let write =
         |left| Operation { expires: Expires::In(left), ..at_time(with_ttl(set(0, 1, "a", 1), 50), 1000) };
     accepted(&[write(50)]);

@@ -1,4 +1,4 @@
-//! Tracks the possible range of a key's expiry time (`Deadline`), and of the group time at which an
+//! Tracks the possible range of a key's expiry time (`ExpiryTime`), and of the group time at which an
 //! operation took effect (`EffectTime`). The register model uses both to decide whether a key may have
 //! expired. Group time is the replicated clock of the key's Raft group, which alone determines expiry.
 //!
@@ -52,7 +52,7 @@ impl EffectTime {
 
 /// The possible range of a key's expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Deadline {
+pub(crate) enum ExpiryTime {
     /// The key has no expiry time.
     Never,
     /// The key has an expiry time within this range.
@@ -67,7 +67,7 @@ pub(crate) enum Deadline {
     },
 }
 
-impl Deadline {
+impl ExpiryTime {
     /// Returns the expiry time that a write with this TTL sets. The write took effect at `when`, not before
     /// group time `now`, and before the `previous` expiry time had passed.
     pub(crate) fn set(ttl: Option<u64>, when: EffectTime, now: u64, previous: Self) -> Self {
@@ -142,7 +142,7 @@ impl Deadline {
     }
 }
 
-impl fmt::Display for Deadline {
+impl fmt::Display for ExpiryTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Never => Ok(()),
