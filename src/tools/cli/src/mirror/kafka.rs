@@ -82,7 +82,10 @@ impl KafkaMirror {
                 format!("`{topic}` has no partitions"),
             ));
         }
-        let cursor_key = format!("{to}/{prefix}");
+
+        // All mirrors of a cluster save their cursors in one namespace, so the key names everything that
+        // selects a mirror's records.
+        let cursor_key = format!("{}/{to}/{prefix}", from.namespace_name());
         let prefix = prefix.to_owned();
         Ok(Self { from, prefix, cursor_key, partitions })
     }
