@@ -311,7 +311,8 @@ class MeasuredCluster(Server):
 
 
 def documented_rss_max(memory_max):
-    match = re.search(r"Allow ([\d.]+) × `--memory-max` \+ (\d+) MiB", (ROOT / "docs/reference/limits.md").read_text())
+    page = (ROOT / "docs/reference/limits.md").read_text()
+    match = re.search(r"([\d.]+) × `--memory-max` \+ (\d+) MiB for the process", page)
     require(match, "docs/reference/limits.md does not state the size of the process")
     return int(float(match[1]) * memory_max) + int(match[2]) * MIB
 
