@@ -27,7 +27,7 @@ pub(crate) struct MapArguments {
     /// Value size in bytes.
     #[arg(long, default_value_t = 100)]
     pub(crate) value_bytes: usize,
-    /// Operations in each round.
+    /// Operations in each repetition of a measurement.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) operations: u64,
     /// Give every key a long TTL.

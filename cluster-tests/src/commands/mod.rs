@@ -65,7 +65,7 @@ impl Verify {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Run {
     /// Workloads with optional weights, such as `register,ttl=3`, or `all`. Available: register, cas,
-    /// counter, set, append, ttl, lease, batch and bursts. Default: all that the protocol supports.
+    /// counter, set, append, ttl, lease, field, batch and bursts. Default: all that the protocol supports.
     #[arg(long)]
     workload: Option<Mix>,
     /// The client protocol. The ttl and lease workloads require http.

@@ -61,7 +61,7 @@ pub enum Rejection {
     InvalidState(Cow<'static, str>),
     /// The group has reached its limit of invalidations, or of large values that are being transferred. Old
     /// ones are removed soon.
-    #[error("too many invalidations or transaction records are stored; retry later")]
+    #[error("too many invalidations or staged values are stored; retry later")]
     TooMany,
     /// The idempotency key was already used for a different request.
     #[error("the idempotency key was already used for a different request")]

@@ -91,7 +91,7 @@ impl Display for FailureTolerance {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupHealth {
-    /// The verdict.
+    /// Whether the group is available, degraded or unavailable.
     pub state: HealthState,
     /// Why the group is not available. Empty if it is.
     pub reason: String,
@@ -167,7 +167,8 @@ impl GroupHealth {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthView {
-    /// The verdict. Without the meta group the cluster is only degraded, because all keys are still served.
+    /// Whether the cluster is available, degraded or unavailable. Without the meta group it is only degraded,
+    /// because all keys are still served.
     pub state: HealthState,
     /// Why the cluster is not available. Empty if it is.
     pub reasons: Vec<String>,

@@ -492,7 +492,7 @@ pub enum Liveness {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LivenessView {
-    /// The verdict.
+    /// What the observing node concludes about the peer.
     pub state: Liveness,
     /// A short explanation of the state.
     pub reason: String,
