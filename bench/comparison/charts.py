@@ -12,7 +12,7 @@ from .workloads import CONNECTIONS
 # The chart adds the workload that is worst for Quorate.
 CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
-# Room for a throughput and its multiple.
+# The width for a throughput, followed by its multiple of that of the smallest cluster.
 SCALING_VALUE_WIDTH = 92
 # The names of the faults are short, and that chart has the most columns.
 FAILOVER_LABEL_WIDTH = 195
@@ -153,7 +153,7 @@ def thousands(value):
 
 
 def throughput_rows(record):
-    """Returns the fixed rows, and the one in which a configuration of Quorate is furthest below the ceiling."""
+    """Returns the rows of `CHART_WORKLOADS`, and the row in which Quorate is furthest behind Valkey without a disk."""
     measured = tables.RATES.measured_rows(record)
     shares = {}
     for row in measured:
@@ -181,7 +181,7 @@ def shared_cores_lead(record):
 def performance(record, profile):
     """Returns the chart of throughput and latency in one profile, or None if the record has no throughput."""
     record = record.of_profile(profile)
-    # The single Valkey without a disk is the ceiling. The one with a disk is only in the tables.
+    # The single Valkey without a disk shows the upper limit. The single Valkey with a disk is only in the tables.
     if not (systems := [system for system in tables.RATES.systems(record) if system != FSYNC]):
         return None
     rates = throughput_rows(record)

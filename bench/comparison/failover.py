@@ -1,4 +1,9 @@
-"""Injects a fault into the primary of a new cluster while a client writes to it, and checks every acknowledged write."""
+"""Injects a fault into the primary of a new cluster while a client writes to it, and checks every acknowledged write.
+
+For each fault, `measure` returns the client's metrics, such as its longest pause and its errors, and the number of
+acknowledged writes that were lost. The primary is the server to which the Sentinels direct clients. Quorate's nodes
+serve the Sentinel protocol themselves.
+"""
 
 import json
 import random

@@ -1,4 +1,8 @@
-"""Detects pauses of the machines, such as those in which a hypervisor runs another guest."""
+"""Detects pauses of the machines, such as those in which a hypervisor runs another guest.
+
+A pause delays requests through no fault of the system under test, so the tables and charts mark the latency percentiles
+that pauses have affected. `probe.py pauses` does the measuring on each machine.
+"""
 
 import time
 

@@ -1,4 +1,8 @@
-"""The record of a run: how it was made, and every sample. A sample has either metrics or a failure."""
+"""The record of one run of bench/compare: a JSON file, from which the tables and charts are made.
+
+Its header says how the run was made. Each sample is one measurement of one workload on one system, and has either
+metrics or a failure.
+"""
 
 import json
 import sys

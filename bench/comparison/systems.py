@@ -1,4 +1,9 @@
-"""Starts and inspects the systems under test. Server number N of a system runs on server machine number N."""
+"""Starts and inspects the systems under test. Server number N of a system runs on server machine number N.
+
+There is a class for each kind of system: Quorate, etcd, and Valkey in several configurations. They have common methods,
+through which the measurements start a system, find its leader and read its CPU time. The dictionaries at the end list
+the rivals, which are the systems that Quorate is compared with.
+"""
 
 import json
 import re

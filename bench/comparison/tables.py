@@ -1,4 +1,7 @@
-"""Summarizes a record as Markdown."""
+"""Summarizes the record of a benchmark run (see record.py) as Markdown tables.
+
+A table has a column for each system, and a `Row` for each metric of a workload. charts.py draws the same rows.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -203,5 +203,5 @@ CACHE = {
     "new-keys": of_new_keys("Free memory", Clients.empty_cache),
     "full-cache": of_new_keys("Full cache", Clients.fill_cache),
 }
-# They run in this order, because those of the cache delete the keys that the others read, and then lower the limit.
+# The `CACHE` workloads run last, because they delete the keys that the others read, and lower the memory limit.
 WORKLOADS = {**THROUGHPUT, **LATENCY, **CACHE}

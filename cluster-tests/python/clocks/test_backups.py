@@ -1,4 +1,8 @@
-"""A wrong wall clock neither stops scheduled backups, nor deletes them, nor misleads a restore."""
+"""Checks that a wrong wall clock neither stops scheduled backups, nor deletes them, nor misleads a restore.
+
+The tests make a node's clock jump by up to a month. Two of them instead roll its data directory back to an earlier
+copy, after which the newest data has lower versions than an existing backup.
+"""
 
 import json
 import shutil

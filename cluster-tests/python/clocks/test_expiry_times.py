@@ -1,4 +1,8 @@
-"""The leader's wall clock decides about Unix times, whichever node receives the command."""
+"""Checks that absolute expiry times, as in EXPIREAT, are judged by the wall clock of the group's leader.
+
+The tests set the clocks of two nodes apart, and choose an expiry time between the two clocks. They send the command to
+the node that does not lead, so the key shows which clock was used: it has either expired or not.
+"""
 
 import itertools
 import time

@@ -1,4 +1,9 @@
-"""A cluster that has started with a wrong wall clock keeps the offset in its group time."""
+"""Checks two clusters that mirror each other, after one of them has started with a wall clock that was ahead.
+
+That cluster keeps the offset in its group time (the replicated clock of each group) even when the wall clock is
+corrected, so its writes win conflicts against later writes of the other cluster. The test checks that a metric and the
+mirrors report the offset, and that restoring a backup into a new cluster removes it.
+"""
 
 import re
 

@@ -181,7 +181,7 @@ class Page:
         self.request("Input.dispatchKeyEvent", type="keyUp", **common)
 
     def type(self, text):
-        """Types into what has the focus."""
+        """Types into the focused element."""
         self.request("Input.insertText", text=text)
 
     def media(self, **features):

@@ -1,4 +1,4 @@
-"""Checks the views for hot keys, the slow log, tokens and backups."""
+"""Checks the web console's views for hot keys, the slow log, tokens and backups."""
 
 import tempfile
 

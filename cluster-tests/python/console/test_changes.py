@@ -1,4 +1,4 @@
-"""Checks cluster changes made in the console: each shows its plan and its progress."""
+"""Checks cluster changes made in the web console: each shows its plan and its progress."""
 
 
 def test_voter_leaves_and_returns(console):

@@ -1,4 +1,4 @@
-"""Checks the paged editors for hashes, lists, sets, sorted sets and streams."""
+"""Checks the web console's paged editors for hashes, lists, sets, sorted sets and streams."""
 
 import base64
 

@@ -1,4 +1,4 @@
-"""Checks the command line view."""
+"""Checks the web console's command line view, in which a user types Redis commands."""
 
 import json
 

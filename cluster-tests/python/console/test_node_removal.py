@@ -1,4 +1,4 @@
-"""Checks permanent removal of a node."""
+"""Checks the permanent removal of a node through the web console."""
 
 
 def test_node_leaves(console):

@@ -1,4 +1,4 @@
-"""Checks how a healthy cluster is rendered in every view, theme and window size."""
+"""Checks how the web console renders a healthy cluster in every view, theme and window size."""
 
 import pathlib
 import time

@@ -1,4 +1,4 @@
-"""Simulates a user. Elements are found by visible text and role, not by id or class."""
+"""Simulates a user of the web console. Elements are found by visible text and role, not by id or class."""
 
 import json
 

@@ -1,4 +1,8 @@
-"""An application beside the deployment: a container with Python and curl, in which load.py runs with the pinned redis-py."""
+"""The client side of the deployment tests: a container with Python and curl, which stands for an application.
+
+`Client` copies load.py and the pinned redis-py into the container. `Client.writing` keeps writing while a test disrupts
+the deployment, and then checks that no acknowledged write was lost.
+"""
 
 import contextlib
 import io

@@ -1,4 +1,8 @@
-"""A release of the Helm chart in a namespace of its own, with a client pod."""
+"""Installs, changes and inspects a release of the Helm chart for test_kubernetes.py, through `helm` and `kubectl`.
+
+Each release has a Kubernetes namespace of its own, and can have a client pod. An ordinal is the number in the name of a
+node's pod, such as 0 in `quorate-0`.
+"""
 
 import json
 import secrets
@@ -20,7 +24,7 @@ def until(what, condition):
 
 
 def as_flags(values):
-    """The names have `__` for a dot."""
+    """Converts chart values to Helm flags. In their names, `__` stands for a dot."""
     return [f"--set-json={name.replace('__', '.')}={json.dumps(value)}" for name, value in values.items()]
 
 

@@ -1,4 +1,8 @@
-"""Executes one page and prints the result as JSON. test_docs.py starts this as process 1 of new namespaces."""
+"""Executes the examples of one Markdown page in a shell, checks their output, and prints the result as JSON.
+
+test_docs.py starts this as process 1 of new network, process and mount namespaces. The examples can therefore use fixed
+ports, and their processes end with the page. pages.py parses the page.
+"""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""A drill for scheduled backups that fail."""
+"""The alert drill for scheduled backups that fail. drills.py describes how a drill works."""
 
 from drill.drills import Fault, drill
 

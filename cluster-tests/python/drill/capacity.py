@@ -1,4 +1,7 @@
-"""Drills for a full disk and full memory. The disk drill runs first, because the memory drill's log space is freed only later."""
+"""The alert drills for a full disk and full memory. drills.py describes how a drill works.
+
+The disk drill runs first, because the disk space that the memory drill's log takes is freed only later.
+"""
 
 import os
 import subprocess

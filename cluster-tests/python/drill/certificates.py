@@ -1,4 +1,4 @@
-"""Certificates that are about to expire."""
+"""The alert drill for certificates that are about to expire. drills.py describes how a drill works."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""A drill for a wrong wall clock."""
+"""The alert drill for a wrong wall clock. drills.py describes how a drill works."""
 
 from drill.drills import Fault, drill
 from support.clocks import WallClock

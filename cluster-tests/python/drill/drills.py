@@ -1,4 +1,4 @@
-"""Defines and runs alert drills.
+"""Defines and runs alert drills, which test a Prometheus alert and its runbook against a real fault.
 
 A drill is a generator that takes a cluster and its Prometheus. It injects a fault and yields `Fault`. Once the alerts fire, it
 is resumed, follows the runbook, and yields the remedy that it applied for each alert. Once they have cleared, it returns.

@@ -1,4 +1,7 @@
-"""A three-node cluster with TLS and authentication, set up as in README.md and docs/operations/security.md, and a CLI wrapper."""
+"""The cluster on which the alert drills run, and a wrapper for its CLI.
+
+It has three nodes with TLS and authentication, set up as in README.md and docs/operations/security.md.
+"""
 
 import os
 import ssl

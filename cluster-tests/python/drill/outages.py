@@ -1,4 +1,4 @@
-"""Drills for failed nodes, stalled nodes and flapping leaders."""
+"""The alert drills for failed nodes, stalled nodes and flapping leaders. drills.py describes how a drill works."""
 
 import contextlib
 import signal

@@ -1,4 +1,7 @@
-"""Drills for slow disks, simulated by using strace to delay the WAL's fsync calls."""
+"""The alert drills for slow disks. drills.py describes how a drill works.
+
+They simulate a slow disk by using strace to delay the fsync calls of the write-ahead log (WAL).
+"""
 
 import contextlib
 import pathlib

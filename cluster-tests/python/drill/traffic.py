@@ -1,4 +1,4 @@
-"""Drills for misbehaving clients."""
+"""The alert drills for misbehaving clients. drills.py describes how a drill works."""
 
 from drill.clients import Load, connect
 from drill.drills import Fault, drill

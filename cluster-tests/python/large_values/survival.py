@@ -1,4 +1,8 @@
-"""Takes a large list through every operation that moves data, and kills a node in the middle of each."""
+"""Takes a large list through every operation that moves data, and kills a node in the middle of each.
+
+The operations are a follower's catch-up, a snapshot, a restart, a slot migration, a backup and a restore. The list must
+be intact afterwards. `test_survival` in test_large_values.py runs this.
+"""
 
 import contextlib
 import itertools
@@ -14,7 +18,7 @@ from support.resp import REPLY_SECONDS_MAX, Connection, ReplyError
 
 
 class Survival:
-    """One list goes through each operation in turn. A node is killed when a quarter of the list has been processed."""
+    """One list goes through all operations. In each, a node is killed when a quarter of the list is processed."""
 
     def __init__(self, case):
         self.case = case

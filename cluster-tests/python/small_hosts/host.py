@@ -1,4 +1,5 @@
-"""Memory limits and volumes that the kernel enforces, and the clients that fill them."""
+"""Helpers for the tests of small hosts: a memory cgroup or a small file system for a node, and clients that fill them.
+"""
 
 import os
 import random

@@ -1,4 +1,8 @@
-"""No node is killed in a small container, although its `memory-max` is as high as the node allows."""
+"""Checks that the kernel kills no node for lack of memory in a small container, which is a memory cgroup here.
+
+Most tests set `memory-max` as high as the node allows. They fill the cache, and then add work that needs more memory,
+such as snapshots, restarts, imports, many writers or fragmentation.
+"""
 
 import contextlib
 import shutil
@@ -11,7 +15,7 @@ from support.cluster import Cluster, Redis
 from support.processes import wait_until
 from support.resp import Connection, call
 
-# Files in memory would take a part of the limit.
+# The nodes' files must be on disk, because files in a tmpfs count towards the memory limit.
 pytestmark = pytest.mark.on_disk
 
 LIMITS_MIB = [128, 256, 512]
@@ -194,7 +198,7 @@ def test_fragmented_node_evicts(testbed, limits_mib, popular_one_in):
     with no_node_killed(containers):
         for first in range(0, len(LARGE_KEYS), 1000):
             if first == 2000:
-                # A snapshot retains the evicted values, while the gaps grow.
+                # A snapshot retains the evicted values, while fragmentation grows.
                 for node in cluster.nodes:
                     call(node.resp, "BGSAVE")
             read(leader.resp, SMALL_KEYS[::popular_one_in])

@@ -18,7 +18,7 @@ SECONDS_AFTER = 3
 
 
 def latencies_ms(port, keys, is_done):
-    """Returns them sorted. Each counts from the time at which its write was due."""
+    """Writes at a fixed rate until `is_done`. Returns the sorted latencies, each from when its write was due."""
     latencies = []
     started = time.monotonic()
     with Connection(port) as connection:

@@ -1,4 +1,8 @@
-"""A node on a small volume never fills it beyond its own repair."""
+"""Checks that a node on a small volume (disk) never fills it so far that the node cannot recover.
+
+Overwrites must always succeed. When the data no longer fits, the node must refuse writes, and deleting keys must
+restore the service.
+"""
 
 import os
 import shutil

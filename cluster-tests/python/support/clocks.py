@@ -1,4 +1,4 @@
-"""Steps the wall clock of a node with libfaketime. Its monotonic and boot clocks stay correct."""
+"""Makes the wall clock of a node jump, with libfaketime. The node's monotonic and boot clocks stay correct."""
 
 import glob
 import pathlib

@@ -1,4 +1,4 @@
-"""Clusters of real nodes, reference servers, and the testbed that owns their files and processes."""
+"""Clusters of real nodes, Redis servers for comparison, and the testbed that owns their files and processes."""
 
 import contextlib
 import http.client

@@ -1,4 +1,7 @@
-"""A real nginx in front of a cluster, with the book's configuration or with a bare one."""
+"""Runs a real nginx in front of a cluster, for the tests of the HTTP API and its clients.
+
+The configuration `book` is the one in docs/operations/proxies.md. `bare` has only a `proxy_pass` to node 1.
+"""
 
 import contextlib
 import http.client

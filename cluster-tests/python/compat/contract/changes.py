@@ -24,7 +24,7 @@ def call(method, path, *, status, at=None, **request):
 
 
 def group(call_name, method, *, status, node=None, wait=True, body=None):
-    """A change of the group; with a node in the path when one is given."""
+    """Sends a request to the path `call_name` below the group under test. `node`, if given, ends the path."""
     path = f"{GROUP}/{call_name}" + (f"/{node}" if node else "")
     at = f"/v1/cluster/groups/{{group}}/{call_name}" + ("/{node}" if node else "")
     return call(method, path, at=at, status=status, json=body, params={"wait": "30s"} if wait else None)
@@ -35,9 +35,9 @@ def voters():
     return sorted(view["voters"]), view["learners"]
 
 
-# The random requests may have left rebalancing on, which would move leaders and add groups during this test.
+# The random requests of test_contract.py may have left rebalancing on, which would move leaders and add groups here.
 call("PUT", "/v1/cluster/rebalance", status=200, json={"paused": True})
-# They have also added and merged groups, so no id is known to exist. Group 0 is the meta group.
+# Those requests have also added and merged groups, so no id is known to exist. Group 0 is the meta group.
 data_groups = [view for view in call("GET", "/v1/cluster/groups", status=200)["groups"] if view["id"] != 0]
 largest = max(data_groups, key=lambda view: view["slots"])
 GROUP = f"/v1/cluster/groups/{largest['id']}"

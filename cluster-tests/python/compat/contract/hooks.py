@@ -1,4 +1,7 @@
-"""Adjusts generated requests to meet constraints that OpenAPI cannot express, and to keep the test cluster usable."""
+"""Schemathesis hooks for test_contract.py, which change each generated request before it is sent.
+
+They make the request meet constraints that OpenAPI cannot express, and keep it from damaging the test cluster.
+"""
 
 import pathlib
 

@@ -1,4 +1,8 @@
-"""Runs a case on both servers and compares the replies, also those inside transactions and scripts, and the final state."""
+"""Runs a case, which is a generated sequence of commands, on Quorate and on the reference server (Redis or Valkey).
+
+It compares the replies, also those inside transactions and scripts, and then the final contents of both servers. A
+difference is accepted only if known.py or versions.py describes it. test_differential.py calls `run_case`.
+"""
 
 import time
 from collections import Counter

@@ -1,7 +1,10 @@
-"""The known differences from every version of Redis. Any other difference, unless it is in versions.py, fails the test.
+"""Quorate's known differences from every version of Redis, which the differential test accepts.
 
-Each one quotes its entry in docs/reference/redis-compatibility.md, and `check_documented` fails if the entry is gone. Its function gets an
-`Exchange` whose replies differ, and returns the two replies without that difference, or None if it does not apply.
+Any other difference, unless it is in versions.py, fails the test. Each `@known` names a row of
+docs/reference/redis-compatibility.md and quotes from it, and `check_documented` reports a quote that is gone.
+
+The decorated function gets an `Exchange`: a command and the two servers' replies, which differ. It returns the two
+replies without the known difference, or None if that does not apply. Returning `EQUAL` accepts both replies entirely.
 """
 
 import re

@@ -1,4 +1,8 @@
-"""Runs random cases on a reference server and on Quorate, shrinks those that differ, and prints how to replay them."""
+"""The differential test: sends the same random commands to Quorate and to a reference server, Redis or Valkey.
+
+generate.py makes the cases, which are sequences of commands, and compare.py runs them. If the servers differ in an
+undocumented way, the test shrinks the case to the commands that are needed to show that, and prints how to replay it.
+"""
 
 import os
 import random

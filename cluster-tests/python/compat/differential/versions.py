@@ -1,8 +1,11 @@
-"""The differences between Redis 7.0 and newer servers. Quorate may behave like either.
+"""The differences between Redis 7.0 and newer servers, which the differential test accepts.
 
-A function gets the exchange, the reply of the side that would behave like Redis 7.0, and the reply of the side that would
-behave like the newer server. It returns the two replies without the difference, or None if it does not apply. The reference
-fixes one side, so a reply that matches neither version still fails.
+Quorate may behave like either version. Each `@changed` function gets the exchange (a command and both replies), the
+reply that would be in the style of Redis 7.0, and the reply that would be in the style of the newer server. It returns
+the two replies without the difference, or None if it does not apply.
+
+The version of the reference server, with which Quorate is compared, decides which of the two is the reference's reply.
+The other is Quorate's, so a reply that matches neither version still fails.
 """
 
 import functools

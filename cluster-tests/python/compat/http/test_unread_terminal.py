@@ -1,4 +1,4 @@
-"""A node serves and stops although the terminal that has its log is not read."""
+"""Checks that a node keeps serving, and stops cleanly, when it logs to a terminal that is full and never read."""
 
 import os
 import pty

@@ -1,9 +1,8 @@
-"""An application whose only setting is the URL of its Redis, and the check that none of its writes is lost.
+"""The application that test_round_trip.py migrates, and the check that none of its writes is lost.
 
-With the arguments PROGRESS URL, it writes until SIGTERM, and continues where the last run stopped.
-
-Each worker has its own keys, and its nth write depends only on n. It appends one byte to its file in the directory PROGRESS
-for every acknowledged write, so these files describe what the server must contain.
+With the arguments PROGRESS URL, it writes to the server at URL until SIGTERM, and continues where its last run stopped.
+Each worker has its own keys, and its nth write depends only on n. The worker appends one byte to its file in the
+directory PROGRESS for every acknowledged write, so these files describe what the server must contain.
 """
 
 import pathlib

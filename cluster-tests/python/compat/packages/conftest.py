@@ -1,6 +1,7 @@
-"""The drivers of the selected clients, and the installed packages.
+"""Fixtures for the tests of Quorate's client packages: the installed packages, and the drivers of --clients.
 
-The packages' own tests run in copies without the sources, so that they can only import what was installed.
+A driver is a process that executes a test's requests with one client (see harness.py). The packages' own tests run in
+copies without the sources, so that they can only import what was installed.
 """
 
 import asyncio

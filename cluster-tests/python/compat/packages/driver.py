@@ -1,4 +1,8 @@
-"""Executes the scenarios' requests with the Python package: `python driver.py CONFIG`, with JSON lines on stdio."""
+"""The driver of the Python package: a process that executes the requests of a test scenario with that package.
+
+harness.py starts it as `python driver.py CONFIG`, where CONFIG is JSON that selects and configures the client. It reads
+requests from stdin and prints replies, one line of JSON each. The operations are in python_driver/.
+"""
 
 import asyncio
 import json

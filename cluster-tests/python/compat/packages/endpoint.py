@@ -1,6 +1,8 @@
-"""An HTTP endpoint in front of a real node, whose script decides what happens to each attempt of a client.
+"""An HTTP endpoint in front of a real node, with which tests inject faults into the requests of an HTTP client.
 
-A script is a coroutine function that gets a `Request`. It returns a `Response`, or None to close the connection.
+An attempt is one HTTP request that the client sends for a call of the application. The endpoint's script decides what
+happens to each attempt. A script is a coroutine function that gets a `Request`. It returns a `Response`, or None to
+close the connection.
 """
 
 import asyncio

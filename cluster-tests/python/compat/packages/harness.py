@@ -1,4 +1,12 @@
-"""The parts that surround a client package in a scenario: its driver process, a TCP proxy, and the origin."""
+"""The harness with which the same scenarios test Quorate's client packages in every language.
+
+A scenario is a coroutine function that gets a `Scenario`. It sends requests to a `Driver`, which is a process that
+executes them with one client. A `Target` is a client in one mode (standalone, cluster or sentinel), and starts its
+drivers. A `Proxy` between a driver and a node counts requests and injects network faults.
+
+On a cache miss, a driver's loader fetches the value from the `Origin`, which stands for the application's database.
+That fetch is a `Load`, and the scenario decides when and how it completes.
+"""
 
 import asyncio
 import inspect
@@ -18,7 +26,7 @@ HTTP_CLIENTS = ["python-http", "python-http-asyncio", "node-http", "go", "rust"]
 # The clients that lack each feature: `get_or_load` for many keys, and a serializer of the application's choice.
 LACKING = {"batches": ["go"], "serializers": ["python-http", "python-http-asyncio", "node-http", "go"]}
 
-# The limit on every single step of a scenario.
+# The timeout of a step, which is a single wait in a scenario, such as for a driver's reply.
 STEP_SECONDS_MAX = 45
 # A lease or lock of this length outlasts any step, so its expiry never explains why a step succeeded.
 LONG_MS = 60_000

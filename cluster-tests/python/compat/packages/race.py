@@ -1,6 +1,7 @@
-"""Races writers that update SQLite and then invalidate against readers that fill the cache.
+"""Scenarios that look for stale reads: writers update SQLite and then invalidate, while readers fill the cache.
 
-A read is stale if it returns an older row than one whose invalidation had returned before the read began.
+A read is stale if it returns an older row than one whose invalidation had returned before the read began. Fill leases
+must prevent that, whereas plain GET and SET must show it. test_scenarios.py runs these races for each client.
 """
 
 import asyncio

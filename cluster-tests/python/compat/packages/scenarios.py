@@ -1,7 +1,15 @@
-"""The behaviour that all client packages share. Every scenario runs against every client that has its feature.
+"""Scenarios for the behaviour that all client packages share: read-through, invalidation, locks and failover.
 
-A request to a driver starts when it is created, and is awaited for its result. A load blocks until the scenario
-completes it. Where time must pass, another caller waits until its deadline, which also shows that it was kept out.
+test_scenarios.py runs every scenario against every client that has its feature. The argument `s` is a `Scenario` of
+harness.py, and a driver is a process that uses the client. A request to a driver starts when it is created, and is
+awaited for its result.
+
+A load is the client's fetch of a missing key from the origin, and blocks until the scenario completes it. The loading
+caller has the key's fill lease, which is the exclusive right to store the result. A joiner is a caller that reads the
+key while its own process is already loading it.
+
+Where time must pass, a scenario lets another caller wait until its deadline. That timeout also shows that the caller
+could not get the lease or the lock.
 """
 
 import time

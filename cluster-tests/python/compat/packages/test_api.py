@@ -1,4 +1,7 @@
-"""Every operation of the HTTP clients, against a real cluster without faults."""
+"""Tests every operation of Quorate's HTTP clients, against a real cluster whose nodes do not fail.
+
+The argument `s` is a `Scenario` of harness.py, and a driver is a process that executes requests with one client.
+"""
 
 import asyncio
 import json

@@ -1,4 +1,8 @@
-"""Discovery and TLS in the HTTP clients. Most scenarios script the topology, so that they see where each call goes."""
+"""Tests TLS in the HTTP clients, and discovery, with which a client learns the other nodes and routes by key.
+
+Most scenarios give the client a made-up topology whose nodes are endpoints of endpoint.py, so that they see where each
+call goes. The argument `s` is a `Scenario` of harness.py.
+"""
 
 import asyncio
 import binascii

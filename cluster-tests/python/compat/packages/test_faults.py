@@ -1,6 +1,8 @@
-"""All HTTP clients at once, while node 1, which is their first endpoint, fails.
+"""Checks that the HTTP clients hide the failure of a node from the application, and apply each write exactly once.
 
-The longest waits and the share of hedged calls depend on the machine, so they are printed and not asserted.
+All clients run the workload of workload.py at once, while node 1, which is their first endpoint, is killed, paused,
+partitioned or restarted. A call is hedged if the client sends another attempt because the first is silent. The longest
+waits and the share of hedged calls depend on the machine, so they are printed and not asserted.
 """
 
 import asyncio

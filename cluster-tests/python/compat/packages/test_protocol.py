@@ -1,7 +1,11 @@
-"""The rules of docs/reference/http-clients.md, checked against scripted endpoints.
+"""Checks that every HTTP client follows the rules of docs/reference/http-clients.md, such as those for retries.
 
-A time is asserted only as a lower limit, which a busy machine cannot violate. Where a client must not wait, the wait
-would exceed the limit of a step.
+The clients connect to the endpoints of endpoint.py, where a script decides what happens to each attempt, that is, to
+each HTTP request of a call. A hedge is an attempt that a client sends because the earlier ones are silent. The argument
+`s` is a `Scenario` of harness.py.
+
+A time is asserted only as a lower limit, which a busy machine cannot violate. Where a client must not wait, the test
+makes that wait longer than `STEP_SECONDS_MAX`, the harness's timeout for each step of a scenario.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Runs the scenarios, the race and the measurement of hits for the clients of --clients, in the modes of --modes."""
+"""Runs scenarios.py and race.py for the clients of --clients, in the modes of --modes.
+
+It also measures how long a cache hit takes through each client, compared with a plain GET.
+"""
 
 import asyncio
 import functools

@@ -1,4 +1,8 @@
-"""Increments, compare-and-swaps and cross-group transactions that all clients make at once, and their checks."""
+"""The workload of test_faults.py: increments, compare-and-swaps and cross-group transactions from all clients at once.
+
+It records every call in a history, and finally checks that the history is linearizable and that each acknowledged write
+was applied exactly once.
+"""
 
 import asyncio
 import binascii

@@ -1,6 +1,7 @@
-"""The HTTP API behind a real Caddy, HAProxy, Varnish and Traefik, with the book's configurations.
+"""Tests the HTTP API behind a real Caddy, HAProxy, Varnish and Traefik, configured as in docs/operations/proxies.md.
 
-Each hazard also has a test that provokes it, which shows that the other tests would notice it. compat/http tests nginx.
+A proxy can repeat a write, rewrite a key or change an ETag. Each of these hazards also has a test that provokes it,
+which shows that the other tests would notice it. compat/http tests nginx.
 """
 
 import collections

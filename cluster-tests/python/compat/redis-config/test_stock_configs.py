@@ -1,4 +1,7 @@
-"""The stock configuration file of each server starts a node, and every directive in its CONFIG GET is known."""
+"""Checks that Quorate starts with the stock configuration files of Redis 7, Redis 8 and Valkey 9.
+
+Quorate must also recognize every directive that the real server lists in `CONFIG GET *`.
+"""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Runs Redis's own tests: those of Redis 7.0, and those of Redis 8.0 for hash field expiry.
+"""Runs Redis's own tests against Quorate: those of Redis 7.0, and those of Redis 8.0 for hash field expiry.
 
 REDIS_SOURCE and REDIS_8_SOURCE are unpacked source trees of the two versions; without them Debian's source packages
 are fetched. REDIS_UNITS selects some test files, such as "functions scripting type/hash-field-expire".

@@ -1,4 +1,4 @@
-"""A Celery producer. The worker loads this file for its task."""
+"""The Celery producer of test_failover.py, which keeps enqueuing jobs. The worker loads this file for its task."""
 
 from celery_app import app
 from events import record, repeat

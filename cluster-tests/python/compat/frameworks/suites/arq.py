@@ -1,4 +1,8 @@
-"""The tests of arq start a Redis in a container, and use a fixture that pytest-asyncio has no more."""
+"""A pytest plugin with which test_python.py runs arq's own tests against the server under test.
+
+Those tests start a Redis in a container, and use the fixture `event_loop`, which pytest-asyncio has removed. This
+plugin substitutes both.
+"""
 
 import asyncio
 import os

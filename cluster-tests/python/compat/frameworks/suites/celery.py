@@ -1,6 +1,7 @@
-"""Celery's tests take their fixtures from its plugin, and the broker and result backend URLs from the environment.
+"""A pytest plugin with which test_python.py runs Celery's own tests against the server under test.
 
-After each test they query all workers and wait a second for replies. There is only one worker here, so one reply is enough.
+Those tests take their fixtures from Celery's plugin, and the broker and result backend URLs from the environment. After
+each test they query all workers and wait a second for replies. There is only one worker here, so one reply is enough.
 """
 
 import os

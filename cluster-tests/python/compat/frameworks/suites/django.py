@@ -1,4 +1,7 @@
-"""Django's tests have a runner of their own, which makes settings and databases. This does it for pytest."""
+"""A pytest plugin with which test_python.py runs Django's own cache tests against the server under test.
+
+Django's test runner normally creates the settings and the databases. This plugin does that under pytest.
+"""
 
 import os
 import sys

@@ -1,4 +1,8 @@
-"""The tests of limits start their servers in containers. Here one runs already; tests of the others are skipped."""
+"""A pytest plugin with which test_python.py runs the tests of the package `limits` against the server under test.
+
+Those tests start their servers in containers. Here the server under test takes the place of the container
+`redis-basic`, and tests that need another container are skipped.
+"""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""throttled-py's tests use fakeredis, which is replaced here by a real client.
+"""A pytest plugin for throttled-py's own tests. It replaces fakeredis with a real client of the server under test.
 
 Some tests expect to read the same clock second as the package did, so the clock is frozen for them.
 """

@@ -1,4 +1,8 @@
-"""Dramatiq with worker processes. With the argument `worker`, this program is such a process."""
+"""Checks that Dramatiq runs, delays, retries and recovers jobs with the server at REDIS_URL.
+
+test_workers.py runs this program against Redis and against Quorate. The program starts itself again with the argument
+`worker` to get a worker process.
+"""
 
 import os
 import signal

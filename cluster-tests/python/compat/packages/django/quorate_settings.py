@@ -1,3 +1,5 @@
+"""The Django settings with which test_unit.py runs cache tests against the nodes at QUORATE_PORTS."""
+
 import os
 
 CACHES = {

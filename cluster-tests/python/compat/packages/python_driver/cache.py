@@ -1,4 +1,8 @@
-"""The operations of loads and locks, which are the same over Redis and over HTTP."""
+"""The operations of driver.py that are the same over Redis and over HTTP: read-through, invalidation and locks.
+
+A load fetches a missing key from the origin, which is an HTTP server in harness.py. over_redis.py and over_http.py
+extend the two classes here for each client.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,8 @@
-"""The drivers of the HTTP clients."""
+"""The operations of driver.py for the Python package's two HTTP clients, synchronous and asyncio.
+
+The `read_*` functions convert a scenario's JSON request into the client's arguments, and the `write_*` functions
+convert the client's result into JSON.
+"""
 
 import asyncio
 import contextlib

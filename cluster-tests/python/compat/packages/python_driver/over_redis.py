@@ -1,4 +1,4 @@
-"""The drivers of `Cache` with redis-py."""
+"""The operations of driver.py for the Python package's `Cache` over redis-py, synchronous and asyncio."""
 
 import asyncio
 import json
