@@ -24,7 +24,7 @@ type response struct {
 	// clusterTimeMs is 0 if the response has no cluster time.
 	clusterTimeMs int64
 
-	// A response has either a refusal, or the decoded body or the stream of a success.
+	// A response has either a refusal (any status other than 2xx), or the decoded body or the stream of a success.
 	refusal *Error
 	body    any
 	stream  *eventStream
@@ -38,7 +38,8 @@ type attempt struct {
 	target *target
 	start  time.Time
 	cancel context.CancelFunc
-	// isForced marks a hedge that was sent although the budget was empty.
+	// isForced marks a hedge (an extra attempt, sent because the earlier ones are silent) that was sent although the
+	// client's hedge budget was empty.
 	isForced bool
 
 	// connected is set once the attempt has a connection. Until then, no node can have received it.

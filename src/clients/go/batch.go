@@ -118,7 +118,8 @@ type batchResults struct {
 	results []opResult
 }
 
-// merge adds a response. If the batch is not final, it returns the transient refusal with the longest wait.
+// merge adds the results of a response. If an operation has a transient refusal, the batch must be repeated, and merge
+// returns the refusal that requests the longest wait. Otherwise it returns nil.
 func (b *batchResults) merge(response *response) *Error {
 	if b.results == nil {
 		b.results = make([]opResult, len(b.ops))
@@ -131,7 +132,8 @@ func (b *batchResults) merge(response *response) *Error {
 			continue
 		}
 
-		// A refusal that is not stored describes only its own attempt, so an earlier unknown outcome remains.
+		// A refusal that the cluster has not stored under the idempotency key describes only its own attempt.
+		// An earlier attempt with an unknown outcome may still have been applied.
 		if !next.isSettled && next.refusal != nil {
 			if previous.refusal != nil && previous.refusal.Outcome == ErrUnknownOutcome {
 				next.refusal.Outcome = ErrUnknownOutcome

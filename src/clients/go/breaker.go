@@ -5,7 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// breaker spares the calls with LoadOptions.FailOpen their timeout while the cluster is unavailable.
+// breaker is a circuit breaker for the calls with LoadOptions.FailOpen. It opens after several reads in a row have
+// found the cluster unavailable. These calls then run their loader at once, instead of each waiting for its timeout.
 type breaker struct {
 	// failures counts the reads in a row that have found the cluster unavailable.
 	failures  atomic.Int64

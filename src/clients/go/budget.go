@@ -5,7 +5,11 @@ import (
 	"time"
 )
 
-// hedgeBudget limits hedges to a share of the calls, so that a slow cluster does not get twice the load.
+// hedgeBudget limits hedges to a fraction of the calls, so that a slow cluster does not get twice the load. A hedge is
+// an extra attempt that a call sends because its earlier attempts are silent.
+//
+// Each hedge adds to a debt, and each new call repays a little of it. The debt may grow up to the burst, which is
+// hedgeBurst hedges plus one for each call that was in flight at the peak.
 type hedgeBudget struct {
 	mutex sync.Mutex
 	// debt is counted in calls, so a hedge costs callsPerHedge.
@@ -60,6 +64,7 @@ func (b *hedgeBudget) force(now time.Time, interval time.Duration) bool {
 	return true
 }
 
+// refund cancels the debt of hedges that have only bypassed a silent node, and so have added no load.
 func (b *hedgeBudget) refund(hedges int) {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()

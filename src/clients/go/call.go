@@ -1,3 +1,8 @@
+// This file implements failover. A call is one operation of the application, and an attempt is one HTTP request for it.
+// After a transient failure, the call retries. If its attempts are silent, it hedges: it sends another attempt without
+// cancelling them. A response settles the call if it is a success, or a refusal that the cluster has stored under the
+// write's idempotency key, which every other attempt would get too.
+
 package quorate
 
 import (
@@ -71,7 +76,7 @@ func (c *Client) newCall(r *request, timeout time.Duration) *call {
 	}
 }
 
-// run makes the call, in a context that has its deadline. No attempt is running when it returns.
+// run makes the call. ctx must have the call's deadline. No attempt is running when run returns.
 func (c *call) run(ctx context.Context) (*response, error) {
 	c.deadline, _ = ctx.Deadline()
 	c.client.budget.startCall()
@@ -240,7 +245,8 @@ func (c *call) rank(now time.Time) (ranked []*target, readyAt time.Time) {
 	return ranked, readyAt
 }
 
-// probe returns the first of the targets that responds, or nil if none does.
+// probe requests /readyz, and returns the first of the targets that responds, or nil if none does. A request that
+// cannot be hedged is sent there, so that it does not go to a node that has already stopped.
 func (c *call) probe(ctx context.Context, targets []*target) *target {
 	endpoints := make([]*endpoint, len(targets))
 	for i, t := range targets {
@@ -329,7 +335,8 @@ func (c *call) settles(a *attempt) bool {
 		return false
 	}
 
-	// An earlier attempt is still silent, so the fault was one node's, and the hedges have added no load.
+	// If an earlier attempt is still silent, only its node was at fault, and the cluster is not slow. The hedges
+	// have then added no load, so the budget is refunded.
 	if position > 0 && a.isForced {
 		c.client.budget.clear()
 	} else if position > 0 {

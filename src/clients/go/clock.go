@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// clusterClock estimates the cluster time from a response and the monotonic clock. A sample counts from the
+// clusterClock estimates the cluster time from a response and the monotonic clock. A write with an idempotency key
+// needs it to state its validity: the cluster time after which no node may execute the write. A sample counts from the
 // moment at which its request was sent, so the estimate is never behind, and a validity is never too short.
 type clusterClock struct {
 	mutex  sync.Mutex

@@ -1,3 +1,7 @@
+// This file implements Options.Discovery. The client reads the cluster's topology in the background, so that a call can
+// prefer the nodes that store its key. A given endpoint is one of Options.Endpoints. Any other address is discovered,
+// and gets neither calls nor the token until it has shown the id of this cluster.
+
 package quorate
 
 import (
@@ -159,6 +163,7 @@ func (c *Client) preference(key *string) []*endpoint {
 
 	var nodes []uint64
 	if group := known.groupOf(key); group != nil {
+		// If some nodes lead no group, sending every call to a leader would leave those nodes idle.
 		if known.everyNodeLeads && group.Leader != nil {
 			nodes = append(nodes, *group.Leader)
 		}

@@ -13,7 +13,8 @@ import (
 type endpoint struct {
 	// base is the URL that precedes every route. It has no trailing slash.
 	base string
-	// clusterID is the id that a discovered address must show. It is empty for a given endpoint.
+	// clusterID is the cluster id that an address from discovery must report before it is trusted. It is empty for an
+	// endpoint from Options.Endpoints.
 	clusterID string
 
 	mutex        sync.Mutex
@@ -82,6 +83,7 @@ func (e *endpoint) setVerified(verified bool) {
 	e.verified = verified
 }
 
+// avoid makes calls prefer other endpoints for a while. The endpoint is still used if there is no better one.
 func (c *Client) avoid(e *endpoint) {
 	e.setAvoidedUntil(time.Now().Add(avoidFor))
 	c.discovery.sawFault.Store(true)

@@ -1,3 +1,7 @@
+// This file is the part of GetOrLoad that runs in the one caller that has got the key's fill lease, which is the
+// exclusive right to load the key. That caller renews the lease while its loader runs, and then stores the result (the
+// fill) with the lease's token. It also ends the key's flight, on which the other callers in this client wait.
+
 package quorate
 
 import (

@@ -2,11 +2,13 @@ package quorate
 
 import "sync"
 
-// flight lets the callers of one client that wait for the same key share one load, or one wait at the cluster.
+// flight lets the callers of GetOrLoad in one client that wait for the same key share one load, or one wait at the
+// cluster. The loading caller has the key's fill lease, and stores its value with a fill: a write with the lease's
+// token.
 //
-// A caller may join after an invalidation has made the running load outdated. It may therefore use the result only
-// if the cluster has accepted a fill that was sent after it joined. To ensure that order, the loading caller takes
-// the flight out of the table before it sends the fill.
+// A caller may join after an invalidation has made the running load outdated. It may therefore use the result only if
+// the cluster has accepted a fill that was sent after it joined. To ensure that order, the loading caller takes the
+// flight out of the table before it sends the fill.
 type flight struct {
 	// token is the fill token of the latest load, or 0 while a caller only waits for another process.
 	token uint64
@@ -21,7 +23,8 @@ type flightResult struct {
 	isShared bool
 	value    Value
 	err      error
-	// isAbandoned means that the waiting caller has left without news, so that another one must wait in its place.
+	// isAbandoned means that the caller which waited at the cluster has stopped before the other process's load ended.
+	// Another caller of the flight must wait there in its place.
 	isAbandoned bool
 }
 

@@ -101,7 +101,8 @@ type loading struct {
 	loader    func(context.Context) (Value, error)
 }
 
-// lookup is what a read has found. If it has found nothing, another caller has the lease.
+// lookup is what a read has found. The zero lookup means that another caller has the key's fill lease, which is the
+// exclusive right to load the key.
 type lookup struct {
 	cached   Value
 	isAbsent bool
@@ -193,8 +194,11 @@ func (l *loading) waitAtCluster(ctx context.Context, f *flight) (found lookup, s
 	return found, flightResult{}, err
 }
 
-// read reads the key, and requests the lease if the key is missing or due for a refresh. A read with ?fill= cannot
-// be hedged, so it goes to the node that has just served the hedged read, and both start again if it fails.
+// read reads the key, and requests the fill lease if the key is missing or due for a refresh.
+//
+// The request for the lease (a read with ?fill=) cannot be hedged, that is, sent to a second node while the first is
+// silent, because the losing copy could keep the lease. It therefore goes to the node that has just served an ordinary,
+// hedged read. After a transient failure, both requests are repeated.
 func (l *loading) read(ctx context.Context, wait time.Duration) (found lookup, err error) {
 	defer func() { l.client.breaker.record(err) }()
 

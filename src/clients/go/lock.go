@@ -144,7 +144,8 @@ func (l *Lock) acquire(ctx context.Context, wait time.Duration) (time.Time, erro
 		return start, nil
 	}
 
-	// Unless the renewal shows that the lock has expired, its failure leaves the lock acquired.
+	// The acquisition was slow, so little of the TTL may be left, and the lock is renewed at once. If the renewal
+	// fails, this owner may still have the lock, unless the failure shows that the lock has expired.
 	start = time.Now()
 	if err = l.renew(ctx); err != nil && !errors.Is(err, ErrStaleFence) {
 		err = withOutcome(err, ErrUnknownOutcome)

@@ -23,7 +23,9 @@ const (
 	headerIdempotency = "Idempotency-Key"
 )
 
-// class determines how a request may be repeated.
+// class determines how a request may be repeated. A hedged request is sent again, preferably to another node, while its
+// earlier attempts are still silent. A probe is a request for /readyz, which finds a node that responds. A fill read
+// requests the lease for loading a missing key, and a fill write uses that lease's token.
 type class int
 
 const (
@@ -173,7 +175,8 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 	return c.newCall(r, timeout).run(ctx)
 }
 
-// doIdempotent gives a write its idempotency key and its validity, and makes the call.
+// doIdempotent gives a write its idempotency key and its validity, and makes the call. The validity is the cluster time
+// after which no node may execute the write. If the cluster time is not known yet, a probe fetches it first.
 func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Duration) (*response, error) {
 	deadline, _ := ctx.Deadline()
 	if _, known := c.clock.at(deadline); !known {

@@ -17,13 +17,13 @@ export function roundUp(value) {
   return [1, 2, 5, 10].map((step) => step * power).find((step) => step >= value * 0.9999);
 }
 
-/** The same for bytes, whose units are powers of 1,024. Pure. */
+/** Like `roundUp`, for a number of bytes, whose units are powers of 1,024. */
 export function roundUpBytes(value) {
   const unit = 1024 ** Math.max(0, Math.floor(Math.log2(Math.max(value, 1)) / 10));
   return roundUp(value / unit) * unit;
 }
 
-/** The path of a series within the chart; a new line begins after each gap. Pure. */
+/** Returns the SVG path data of a series. The y axis ends at `top`, and the line is interrupted at each gap. */
 export function path(points, nowMs, top, spanMs) {
   let [drawn, lastMs] = ['', null];
   for (const { atMs, value } of points.filter((point) => nowMs - point.atMs <= spanMs)) {

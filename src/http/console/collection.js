@@ -15,7 +15,7 @@ const CELL_BYTES = 120;
 /** Fields of a stream entry that the table and the entry's dialog show. */
 const CELL_FIELDS_MAX = 8;
 const DIALOG_FIELDS_MAX = 100;
-/** Empty steps of a search that are skipped before the user is asked to continue. */
+/** Pages without a match that a search reads in a row before it stops and leaves the user to continue. */
 const EMPTY_STEPS_MAX = 20;
 
 function cellText(cell) {
@@ -105,7 +105,7 @@ function elementTable(type, target) {
   return table({ caption: 'Elements', columns, keyOf: ({ at }) => at, empty: '' });
 }
 
-/** Returns the editor for a row of `describe`. Calls `changed()` after each write. */
+/** Returns the editor for a key, as `describe` in key_details.js returns it. Calls `changed()` after each write. */
 export function collectionEditor(entry, changed) {
   const [type, key] = [TYPES[entry.type], keyBytes(entry)];
   /** The position of each page up to the current one. Scan cursors cannot be computed backwards. */

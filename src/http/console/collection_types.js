@@ -20,7 +20,7 @@ function scanned([cursor, items], toRows) {
   return { rows: toRows(items.map(replyBytes)), next: cursor === '0' ? null : cursor };
 }
 
-// Pages are requested with one extra row, which tells whether there is another page.
+// Pages are requested with one extra row, which shows whether there is another page.
 function ranged(rows, next) {
   return { rows: rows.slice(0, PAGE_ELEMENTS), next: rows.length > PAGE_ELEMENTS ? next() : null };
 }

@@ -127,7 +127,8 @@ async function describeOne(namespace, row) {
   return { ...found, tag: String(found.version) };
 }
 
-// The expiry and the deletion of a collection are unconditional, because a busy collection's version never holds still.
+// Changing a collection's TTL and deleting it are unconditional. The version of a busy collection changes all the time,
+// so a condition on it would keep failing.
 function collectionForm(entry, { dialog, changed, load, reloadDetails }) {
   const [key, expiry, feedback] = [keyBytes(entry), expiryField(entry.expiresAtMs), el('div')];
   const elements = collectionEditor(entry, () => {

@@ -1,5 +1,5 @@
-// Reads the type, size, tags and expiry of keys without reading their values, which may be huge. This is no access, so
-// it makes a key neither hot nor recently used.
+// Reads the type, size, tags and expiry time of keys, and a short preview of strings, without fetching whole values,
+// which may be huge. The server does not count this as an access, so it makes a key neither hot nor recently used.
 
 import { Problem, sendJson } from './api.js';
 import { TYPES } from './collection_types.js';

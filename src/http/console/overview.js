@@ -8,7 +8,10 @@ import { chartNode, listen, state } from './state.js';
 import { keyed, textView } from './table.js';
 import { transferTable } from './transfers.js';
 
-/** As in `quorate doctor`: the share of its memory above which a node is too full. One that evicts is meant to be full. */
+/**
+ * The fraction of its memory limit above which a node counts as too full, as in `quorate doctor`. A node that evicts
+ * keys is meant to be nearly full, so its threshold is higher.
+ */
 const MEMORY_USED_MAX = 0.8;
 const EVICTING_MEMORY_USED_MAX = 0.98;
 
@@ -27,21 +30,23 @@ function tile(label) {
 
 const levelOf = (ok) => (ok ? 'good' : 'bad');
 
-/** The level and the note of the Groups card, for a `GET /v1/cluster` response. Pure. */
+/** Returns the level (good, warn or bad) and the note of the Groups card, for a `GET /v1/cluster` response. */
 export function groupHealth({ groups }) {
   const count = (wanted) => groups.filter(({ health }) => health.state === wanted).length;
   if (count('unavailable') > 0) return ['bad', `${count('unavailable')} unavailable`];
   return count('degraded') > 0 ? ['warn', `${count('degraded')} degraded`] : ['good', 'all available'];
 }
 
-/** The same for the Memory card. Pure. */
+/** Returns the level and the note of the Memory card, for a `GET /v1/cluster` response. */
 export function memoryHealth({ nodes }) {
   const share = (node) => node.memory_bytes / (node.memory_max_bytes || Infinity);
   const isTooFull = nodes.some((node) => share(node) > (node.evicts ? EVICTING_MEMORY_USED_MAX : MEMORY_USED_MAX));
   return [isTooFull ? 'warn' : 'good', `fullest node at ${format.percent(Math.max(0, ...nodes.map(share)))}`];
 }
 
-/** States the limits that an operator has put on automatic rebalancing. */
+/**
+ * Shows how many failures the cluster tolerates, whether rebalancing is paused, and which groups are placed manually.
+ */
 function placement() {
   const paused = el('p', { class: 'warning', hidden: true }, '▲ Automatic rebalancing is paused, so dead nodes are not replaced.');
   const manual = el('p', { class: 'hint', hidden: true });

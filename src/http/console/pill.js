@@ -6,7 +6,10 @@ import { listen, state } from './state.js';
 /** The text and the `data-state` of each health state of the API. */
 export const HEALTH = { available: ['✓ available', 'active'], degraded: ['◆ degraded', 'suspect'], unavailable: ['▲ unavailable', 'down'] };
 
-/** The badge's text and `data-state`. A failed poll is a problem of this node, but the health is that of the cluster. */
+/**
+ * Returns the badge's text and `data-state`. After a failed poll, the badge describes the node that served this page.
+ * Otherwise it shows the health of the whole cluster.
+ */
 function health() {
   if (state.problem) {
     const problem = `▲ ${state.problem.status === 0 ? 'unreachable' : state.problem.title}`;

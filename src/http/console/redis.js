@@ -51,8 +51,8 @@ export function withoutOutcome(problem) {
 /** Executes any command and returns its result. */
 export async function execute(db, command) {
   if (db === 0) return result((await send('/v1/redis/pipeline', [command]))[0]);
-  // After a failed SELECT the command would run in database 0. A missing permission aborts a transaction, but a number
-  // that is out of range does not, so it is tested first.
+  // After a failed SELECT, the command would run in database 0. A SELECT without permission aborts the transaction, but
+  // one with a number that is out of range does not, so the number is tested in a separate request first.
   await readAll(db, []);
   return (await send('/v1/redis/multi-exec', [['SELECT', db], command])).map(result)[1];
 }

@@ -11,7 +11,7 @@ const ROW = 256;
 /** Number of colours. Groups cycle through them. */
 const COLOURS = 8;
 
-/** Splits a slot range into one run per row of the map. */
+/** Splits a slot range into one rectangle for each row of the map that it touches. */
 export function runs({ first, last, group }) {
   const found = [];
   for (let from = first; from <= last;) {

@@ -50,7 +50,7 @@ export function startSlowLog() {
   };
   const filter = el('input', { type: 'search', autocomplete: 'off', spellcheck: 'false', oninput: show });
   const { errorBox, reload } = pollWhileShown('slow-log', async () => {
-    // The default reader would not turn a duration such as 12.0 into a number.
+    // The default reader keeps a number such as 12.0 as raw JSON text, but the durations are needed as numbers.
     const { slow, unreachable } = await get('/v1/cluster/slow?timeout=6s', { read: (response) => response.json() });
     entries = slow;
     missing.hidden = unreachable.length === 0;

@@ -35,6 +35,6 @@ export function setToken(text) {
     if (token === '') sessionStorage.removeItem(STORAGE_KEY);
     else sessionStorage.setItem(STORAGE_KEY, token);
   } catch {
-    // As above.
+    // Storage may be blocked; the token then lasts until the page is reloaded.
   }
 }

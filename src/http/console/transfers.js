@@ -7,7 +7,7 @@ import { table, textView } from './table.js';
 
 const PHASES = { snapshot: 'Sending the snapshot', install: 'Loading the snapshot', log: 'Sending the log', slots: 'Copying keys' };
 
-/** Describes a transfer of the API in words. Pure. */
+/** Describes the progress of a transfer, as the API reports it, in words. */
 export function transferText({ phase, done_bytes: done, total_bytes: total, bytes_per_second: rate, remaining_seconds: left, write_limit: limit }) {
   if (phase === 'install') return `${PHASES[phase]} of ${format.bytes(total)}`;
   const remaining = left ? `, about ${format.left(left * 1000)} left` : '';

@@ -1,4 +1,8 @@
-// The requests that loads and locks need. The logic above them is the same for HTTP and for the Redis protocol.
+// The requests that loads (`getOrLoad`) and locks need. One backend sends them over HTTP and another over the Redis
+// protocol, so that the logic in loading.ts and lock.ts is written once.
+//
+// A fill lease is the exclusive right to load one missing key, and is identified by a token. A fill is the write that
+// stores the loaded value with that token.
 
 import type { Settings } from "./options.js";
 import type { Wait } from "./waiting.js";

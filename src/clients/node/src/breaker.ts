@@ -4,7 +4,10 @@ import { CacheUnavailable, ignore } from "./errors.js";
 const FAILURES_MAX = 3;
 const PROBE_INTERVAL_MS = 250;
 
-/** A circuit breaker, with which loads that fail open stop waiting for a cache that is down. */
+/**
+ * A circuit breaker for loads with `failOpen`. While it is open, they call their loader at once, instead of each
+ * waiting for a cache that is down.
+ */
 export class Breaker {
   #failures = 0;
   #probeAfter = 0;
@@ -20,7 +23,7 @@ export class Breaker {
     return request;
   }
 
-  /** Returns whether the latest requests have failed. It then probes the cache in the background. */
+  /** Returns whether the latest requests have failed. If so, it probes the cache in the background for a recovery. */
   isOpen(): boolean {
     if (this.#failures < FAILURES_MAX) return false;
 

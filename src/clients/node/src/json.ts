@@ -12,7 +12,7 @@ const INTEGER = /^-?[1-9]\d*$/;
 
 /** Parses JSON, or throws a `SyntaxError`. */
 export function parseJson(text: string): unknown {
-  // This also checks the syntax, which the quotes around an integer could repair.
+  // Parsing the original text also checks its syntax. The quotes that are added below could make invalid JSON valid.
   const rounded: unknown = JSON.parse(text);
   if (!LONG_DIGITS.test(text)) return rounded;
 
@@ -33,7 +33,7 @@ export function parseJson(text: string): unknown {
 export function stringifyJson(root: unknown): string {
   let marker: string | undefined;
   const text = JSON.stringify(root, function (this: Record<string, unknown>, name, value: unknown) {
-    // Some applications define `BigInt.prototype.toJSON`, whose result `value` would be.
+    // If the application defines `BigInt.prototype.toJSON`, `value` is already its result, so read the original.
     const original = typeof value === "string" && typeof this[name] === "bigint" ? this[name] : value;
     return typeof original === "bigint" ? `${(marker ??= randomUUID())}${original}` : value;
   });

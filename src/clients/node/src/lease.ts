@@ -1,3 +1,7 @@
+// The state of a load in progress. A fill lease is the exclusive right, granted by the cluster, to load one missing
+// key. Its owner stores the value with a fill, which the cluster rejects if the key was written or invalidated
+// meanwhile. The other callers in this process wait for the result in the key's `Flight`.
+
 import type { Backend } from "./backend.js";
 import { CacheUnavailable, ignore } from "./errors.js";
 import type { Settings } from "./options.js";

@@ -1,3 +1,8 @@
+// Read-through loading. A read that misses gets the key's fill lease, which is the exclusive right to load the key,
+// unless another caller has it. The lease's owner runs its loader and stores the value. The other callers in this
+// process wait in the key's `Flight`, so that at most one of them waits at the server. To fail open means to run the
+// loader without storing its result, because the cache is unavailable.
+
 import type { Backend, Lookup } from "./backend.js";
 import { ignoreUnavailable, WaitTimeout } from "./errors.js";
 import { Flight, Lease, releaseToken } from "./lease.js";
@@ -92,8 +97,9 @@ export abstract class LoadingCache {
   async #getMany(requested: Miss[], loader: Loader, call: Settings): Promise<Map<string, unknown>> {
     const values = new Map<string, unknown>(requested.map(({ key }) => [key, null]));
 
-    // Waiting starts only after the own leases have ended, so that overlapping batches cannot deadlock. It is for one
-    // key at a time, so that no waiter outlives a failed call and runs its loader afterwards.
+    // This call waits for other callers only after its own leases have ended, so that overlapping batches cannot
+    // deadlock. It waits for one key at a time, so that no waiter outlives a failed call and runs its loader
+    // afterwards.
     let busy = await this.#readBatch(requested, loader, call, values);
     const deadline = performance.now() + call.waitMs;
     for (let first = busy.shift(); first; first = busy.shift()) {
@@ -199,7 +205,7 @@ export abstract class LoadingCache {
         throw invalid("result of the loader", loaded, "a Map or an object from keys to values");
       }
       const values = loaded instanceof Map ? loaded : new Map(Object.entries(loaded));
-      // So would a result by id, in place of the key.
+      // A result that is indexed by id instead of by key would also cache every key as absent.
       for (const key of values.keys()) {
         if (!requested.has(key)) throw invalid("key from the loader", key, "one of the keys that it was given");
       }

@@ -1,3 +1,6 @@
+// The acquisition, renewal and release of a distributed lock, for both `Client` and `Cache`. Each acquisition gets a
+// fencing token (`fence`), an increasing number by which the cluster rejects the writes of an earlier owner.
+
 import { randomUUID } from "node:crypto";
 import type { Backend, Claim } from "./backend.js";
 import { CacheUnavailable, ignore, ignoreUnavailable, LockLost, LockTimeout } from "./errors.js";

@@ -31,7 +31,7 @@ export interface LoadCallOptions extends LoadOptions {
 export interface LoaderOptions extends LoadOptions {
   /** The duration of a fill lease, which is renewed during the load. Default: 5 s. */
   leaseMs?: number | undefined;
-  /** Renewal stops after this time, so that a hung loader does not block its key for ever. Default: 5 min. */
+  /** Renewal stops after this time, so that a hung loader does not block its key forever. Default: 5 min. */
   loadMaxMs?: number | undefined;
 }
 
@@ -68,7 +68,7 @@ export function text(name: string, value: string): string {
   return value;
 }
 
-/** An unknown name is an error, because `{ ttl: 1000 }` would otherwise cache for ever. */
+/** Checks an options object. An unknown name is an error, because `{ ttl: 1000 }` would otherwise cache forever. */
 export function record<T>(options: T, known: readonly string[]): T {
   if (typeof options !== "object" || options === null) {
     throw invalid("options", options, "an object such as { ttlMs: 60000 }");

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { AbortError, ignore } from "./errors.js";
 
-/** Node.js fires a timer immediately if its delay is longer. */
+/** The longest delay of a timer. Node.js fires a timer with a longer delay immediately. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 /** The longest time for which one request waits on the server for a lock or a fill lease. */
 export const WAIT_SLICE_MS = 1000;

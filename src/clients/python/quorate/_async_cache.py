@@ -1,4 +1,8 @@
-"""Loads, invalidation and locks for asyncio. The synchronous classes run the same coroutines on a ThreadRuntime."""
+"""Loads, invalidation and locks for asyncio. The synchronous classes run the same coroutines on a ThreadRuntime.
+
+A fill lease is the exclusive right to load one missing key. `get_or_load` serves a plain hit directly, and leaves every
+other case to `Read`.
+"""
 
 import asyncio
 import functools

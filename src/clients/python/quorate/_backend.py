@@ -1,4 +1,8 @@
-"""The requests that loads and locks need. One backend sends them over Redis, and another over HTTP."""
+"""The requests that loads and locks need. One backend sends them over Redis, and another over HTTP.
+
+A fill lease is the exclusive right to load one missing key, and is identified by a fill token. A fill is the write that
+stores the loaded value with that token.
+"""
 
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Mapping, Sequence

@@ -1,4 +1,8 @@
-"""A circuit breaker (Nygard, "Release It!"), with which calls that fail open stop waiting for an unavailable cache."""
+"""A circuit breaker (Nygard, "Release It!") for calls with `fail_open`.
+
+While it is open, these calls run their loader at once, instead of each waiting for an unavailable cache. A probe, which
+is a request in the background, detects the recovery.
+"""
 
 from dataclasses import dataclass
 from time import monotonic
@@ -21,7 +25,10 @@ class Breaker:
         return self.failures >= _FAILURES_MAX
 
     def begin_probe(self, timeout: float) -> bool:
-        """Returns whether a probe is due. A forked process lacks the running one, so that counts only for a while."""
+        """Returns whether a probe is due. If so, the caller must send it.
+
+        A running probe blocks the next one only for `timeout`, because a forked process would never see it end.
+        """
         if is_due := monotonic() >= self.probe_after:
             self.probe_after = monotonic() + timeout
         return is_due

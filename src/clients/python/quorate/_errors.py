@@ -90,7 +90,7 @@ class QuotaExceeded(Refused):
 
 
 class RequestExpired(Refused):
-    """A write has arrived after the end of its validity."""
+    """A write has arrived after its validity (the time for which the client allowed its execution) had ended."""
 
 
 class WaitTimeout(Error):

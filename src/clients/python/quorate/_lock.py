@@ -54,7 +54,8 @@ class BaseLock:
         try:
             while True:
                 sent_at = monotonic()
-                # Waiting counts against the TTL here, so it lasts no longer than the interval between renewals.
+                # The client counts the TTL from `sent_at`, so a wait at the server uses it up. One request therefore
+                # waits no longer than the interval between renewals.
                 wait_ms = math.ceil(min(deadline - sent_at, self._backend.block_seconds, self._ttl / 3) * 1000)
                 reply = await self._runtime.shield(self._attempt(wait_ms))
 

@@ -1,4 +1,9 @@
-"""Reads under fill leases. A read of one key is a batch of one."""
+"""The logic of `get_or_load` and `get_or_load_many`. A read of one key is a batch of one.
+
+A read that misses gets the key's fill lease, which is the exclusive right to load the key, unless another caller has
+it. The lease's owner runs its loader, and stores the value with the lease's token (the fill). The other callers in this
+process wait in the key's `Flight`, so that at most one of them waits at the server.
+"""
 
 import logging
 import math
@@ -106,7 +111,10 @@ class Read:
             self.values |= {key: self.settings.loads(data) for key, data in (await self._load(keys)).items()}
 
     async def _discard_unreadable(self) -> dict[Key, Any]:
-        """Deletes the values unless they have changed, and reads the keys again. The second time, it only loads them."""
+        """Deletes the values that the serializer has refused, unless they have changed, and reads their keys again.
+
+        If a key is unreadable for the second time, it is loaded without being cached.
+        """
         unreadable, self.unreadable = self.unreadable, {}
         await self._load_uncached([key for key in unreadable if key in self.discarded])
         keys = [key for key in unreadable if key not in self.discarded]

@@ -17,12 +17,14 @@ from ._runtime import Runtime, ThreadRuntime
 Command: TypeAlias = Sequence[object]
 
 _POOL_PAUSE_SECONDS = (0.002, 0.1)  # The first and the longest pause before a full pool is tried again.
-# The token is compared as text, because Lua's numbers are floats.
+# Sets KEYS[2] only if the lock KEYS[1] still has the fencing token ARGV[1]. The token is compared as text, because
+# Lua's numbers are floats.
 _FENCED_SET = """local lock = redis.call('GET', KEYS[1])
 if not lock or string.match(lock, '"fence":(%d+)') ~= ARGV[1] then return false end
 return redis.call('SET', KEYS[2], unpack(ARGV, 2))"""
 
-# Classes are matched by name, because older versions of redis-py lack some. Others keep the code in the message.
+# Exception classes are matched by name, because older versions of redis-py lack some. An error reply for which redis-py
+# has no class is matched by the code at the start of its message.
 _DENIED = {"AuthenticationError", "AuthorizationError", "ExternalAuthProviderError"}
 _TRANSIENT = {"ConnectionError", "OSError", "TimeoutError", "ClusterError", "SlotNotCoveredError", "TryAgainError"}
 _TRANSIENT_CODES = {"LOADING", "CLUSTERDOWN", "TRYAGAIN", "MASTERDOWN", "UNKNOWN", "BUSY", "THROTTLED", "OOM"}
@@ -118,7 +120,10 @@ class RedisBackend(Backend):
         return results
 
     async def _call(self, start: Callable[[], Any]) -> Any:
-        """Waits for a free connection. The default pool of redis-py raises instead, although the cache is available."""
+        """Runs `start`, and retries while the connection pool is full.
+
+        The default pool of redis-py raises instead of waiting for a free connection, although the cache is available.
+        """
         deadline = monotonic() + self.timeout
         pause, pause_max = _POOL_PAUSE_SECONDS
         while True:

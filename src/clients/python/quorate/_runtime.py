@@ -12,6 +12,7 @@ _tasks: set[asyncio.Task[Any]] = set()  # The event loop keeps only weak referen
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Executes a coroutine that never suspends, and returns its result."""
     try:
         coroutine.send(None)
     except StopIteration as finished:
@@ -20,6 +21,8 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class Runtime:
+    """The concurrency primitives for asyncio. `ThreadRuntime` overrides them with blocking ones."""
+
     event: Callable[[], Any] = asyncio.Event
 
     async def complete(self, call: Any, seconds: float) -> Any:

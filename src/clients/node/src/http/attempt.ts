@@ -7,10 +7,13 @@ import { EventStream } from "./events.js";
 import { type Body, isSuccess, type Response } from "./response.js";
 
 const UPLOAD_MS_PER_BYTE = 1000 / 2 ** 20;
-/** In TLS 1.3, the server's verdict on a client certificate arrives after the client has finished its handshake. */
+/** In TLS 1.3, the server's rejection of a client certificate arrives after the client has finished its handshake. */
 const CERTIFICATE_ALERT = /alert.*(certificate|unknown.ca)/i;
 
-/** One HTTP request. */
+/**
+ * One HTTP request of a call. It records what the call needs to decide on a retry: whether the request may have been
+ * received, and since when the endpoint has been silent.
+ */
 export class Attempt {
   /** Rejects if no connection is made, or if the response is lost or malformed. */
   readonly response: Promise<Response>;

@@ -15,7 +15,10 @@ import { keyBytes, percentEncode, valueFields, valueOf } from "./values.js";
 const FILL_SILENCE_MAX_MS = 2000;
 const INSUFFICIENT_STORAGE = 507;
 
-/** The requests of loads and locks. An encoded value is the JSON object with the fields that carry it. */
+/**
+ * Sends the requests of loads and locks over HTTP. An encoded value is a JSON object with the field `value` or
+ * `value_b64`, as in the body of a write.
+ */
 export class HttpBackend implements Backend {
   readonly #breaker = new Breaker(() => this.#loading(this.#checkReadiness()));
 
@@ -70,7 +73,11 @@ export class HttpBackend implements Backend {
     return (await this.#sendForLock(message, this.dispatcher.limits()))?.released;
   }
 
-  /** A read with `?fill=` cannot be hedged, so an ordinary read first finds a node that responds. */
+  /**
+   * Reads a key, and requests its fill lease if it is missing or due for a refresh. That request (`?fill=`) cannot be
+   * hedged, that is, sent to a second node while the first is silent, because the losing copy could keep the lease. An
+   * ordinary read therefore first finds a node that responds.
+   */
   async #read(key: Buffer, leaseMs: number, { refreshMs, signal }: Settings, wait?: Wait): Promise<Lookup> {
     const message = { ...this.dispatcher.forKey("GET", key), expects: "version" };
     const query = { fill: `${leaseMs}ms`, refresh: refreshMs > 0 ? `${refreshMs}ms` : undefined };

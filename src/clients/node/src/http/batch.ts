@@ -16,7 +16,10 @@ export class BatchProgress {
     this.#states = operations.map((operation) => ({ operation, isSettled: false, mayBeApplied: false }));
   }
 
-  /** Adds a response. Returns true if the batch is final, and otherwise its transient failures, as `Plan.examine`. */
+  /**
+   * Adds a response, and serves as the call's `Plan.examine`. Returns true if the batch is final, a list of transient
+   * failures if it must be repeated, or undefined if the whole request was refused.
+   */
   add(response: Result): true | Result[] | undefined {
     if (!isSuccess(response)) return undefined;
 

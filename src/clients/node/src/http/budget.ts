@@ -2,7 +2,13 @@
 const HEDGE_COST = 10;
 const BURST_MIN = 10;
 
-/** Limits hedges to about a tenth of the calls, with a burst for the calls in flight. */
+/**
+ * Limits hedges to about a tenth of the calls, so that a slow cluster does not get twice the load. A hedge is an extra
+ * attempt that a call sends because its earlier attempts are silent.
+ *
+ * Each hedge adds to a debt, and each new call repays a little of it. The debt may grow up to the burst, which is
+ * `BURST_MIN` hedges plus one for each call that was in flight at the peak.
+ */
 export class HedgeBudget {
   #debt = 0;
   #inFlight = 0;
@@ -38,7 +44,7 @@ export class HedgeBudget {
     return true;
   }
 
-  /** Refunds hedges that have overtaken a silent node. */
+  /** Refunds hedges that have only bypassed a silent node, and so have added no load. */
   refund(hedges: number): void {
     this.#pay(hedges * HEDGE_COST);
   }

@@ -1,4 +1,6 @@
-// Failover and hedging: the attempts of one call. docs/reference/http-clients.md has the rules.
+// Failover and hedging. A call is one operation of the application, and an attempt is one HTTP request for it. After a
+// transient failure, the call retries. If its attempts are silent, it hedges: it sends another attempt without
+// cancelling them. docs/reference/http-clients.md has the rules.
 
 import { AbortError, ConnectionError, type Outcome, QuorateError, TimeoutError } from "../errors.js";
 import { aborted, backoffMs, onAbort, SilenceTimer } from "../waiting.js";
@@ -29,6 +31,7 @@ export interface Limits {
   signal?: AbortSignal | undefined;
 }
 
+/** What a call sends, where it may send it, and how it may repeat it. */
 export interface Plan extends Limits {
   request: Request;
   /** In order of preference. */
@@ -243,7 +246,8 @@ class Call {
     if (this.#stopAt === undefined) this.#refusal = response;
     if (mayRetry) return this.#scheduleRetry([response], endpoint);
 
-    // Another attempt of a write may still get a stored response, which would settle the call.
+    // Another attempt of a write may still get the response that the cluster has stored under the idempotency key. That
+    // response would be the call's result, so a write waits briefly for it.
     this.#stopAt ??= performance.now() + (this.plan.isWrite ? this.shared.hedgeDelayMs : 0);
     this.#advance();
   }
@@ -272,7 +276,8 @@ class Call {
   }
 
   #wakeAt(time: number, now: number): void {
-    // The first bytes of a response can shorten an allowance for waiting, so the state is checked at least this often.
+    // The first bytes of a response can move an attempt's `silentSince` from the future to the present, which makes a
+    // hedge due earlier. While attempts are in flight, the state is therefore checked once in each hedge delay.
     const latest = this.#inFlight.length > 0 ? now + this.shared.hedgeDelayMs : Infinity;
     this.#timer = new SilenceTimer(Math.min(time, latest, this.plan.deadline), () => this.#advance());
     if (this.plan.request.isBackground) this.#timer.unref();

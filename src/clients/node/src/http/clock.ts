@@ -2,7 +2,10 @@ import type { Response } from "./response.js";
 
 const RESPONSE_TIME_MAX_MS = 1000;
 
-/** The cluster time, advanced by the monotonic clock. The client never uses its own wall clock. */
+/**
+ * Estimates the cluster time from a response and the monotonic clock. A write needs it to state until when it may be
+ * executed. The client never uses its own wall clock, which may be wrong.
+ */
 export class ClusterClock {
   /** The cluster time less the monotonic time. */
   #offset: number | undefined;
@@ -12,7 +15,10 @@ export class ClusterClock {
     return this.#offset === undefined ? undefined : Math.ceil(time + this.#offset);
   }
 
-  /** A slow response does not show when the node read its clock, so it is used only for lack of another. */
+  /**
+   * Takes the time from a response. A slow response does not show when the node read its clock, so it is used only if
+   * no time is known yet.
+   */
   observe(response: Response): void {
     if (this.#offset === undefined || response.durationMs <= RESPONSE_TIME_MAX_MS) this.set(response);
   }

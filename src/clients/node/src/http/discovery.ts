@@ -23,7 +23,10 @@ interface Topology {
 /** A range of slots, with the nodes to prefer for it. It has a `leader` only if every node leads a group. */
 type Route = { first: number; last: number; leader: Endpoint[]; replicas: Endpoint[] };
 
-/** Learns the nodes of the cluster in the background, and orders them by key. */
+/**
+ * Learns the nodes of the cluster in the background, so that a call can prefer the nodes that store its key. `given`
+ * are the endpoints from the client's options.
+ */
 export class Discovery {
   #nodes: Endpoint[] = [];
   #routes: Route[] = [];

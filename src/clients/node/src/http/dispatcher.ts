@@ -13,13 +13,13 @@ import { secureContext } from "./tls.js";
 import type { CallOptions, ClientOptions } from "./types.js";
 import { keyLocation, percentEncode } from "./values.js";
 
-/** The cluster refuses a validity of more than ten minutes. */
+/** The cluster refuses a write whose validity (the time for which it may be executed) exceeds ten minutes. */
 const WRITE_TIMEOUT_MAX_MS = 9 * 60_000;
 const VALIDITY_MARGIN_MS = 2000;
 const SERVER_TIMEOUT_MAX_MS = 60_000;
 /** The share of a call's timeout that a node gets, so that it reports a failure before the deadline. */
 const SERVER_TIMEOUT_SHARE = 0.8;
-/** The same for a call that is never hedged, which needs time for a second node. */
+/** The node's share of the timeout of a call that is never hedged. The rest leaves time to try a second node. */
 export const UNHEDGED_TIMEOUT_SHARE = 0.5;
 
 const PROBE: Request = { method: "GET", path: "/readyz", isAnonymous: true };
@@ -40,7 +40,11 @@ export function bodyOf({ response, outcome }: Reply): Body {
   return response.body;
 }
 
-/** Sends each kind of call in its own way: reads, idempotent writes, and calls that are never hedged. */
+/**
+ * Turns the client's messages into calls, with the repetitions that are safe for each kind. Reads and writes with an
+ * idempotency key are hedged: if a node is silent, another attempt is sent without waiting for a failure. The other
+ * calls have only one attempt at a time.
+ */
 export class Dispatcher {
   readonly namespace: string;
   readonly #timeoutMs: number;
@@ -74,7 +78,10 @@ export class Dispatcher {
     }
   }
 
-  /** Starts the time of a call. `known` are the names that `options` may have besides those of every call. */
+  /**
+   * Validates a call's options, and computes its deadline from now. `known` are the names that `options` may have
+   * besides those of every call.
+   */
   limits(options: CallOptions = {}, known: string[] = [], defaultTimeoutMs = this.#timeoutMs): Limits {
     const { signal, timeoutMs = defaultTimeoutMs } = record(options, [...known, "signal", "timeoutMs"]);
     const deadline = performance.now() + integer("timeoutMs", timeoutMs, 1);
@@ -176,7 +183,10 @@ export class Dispatcher {
   }
 }
 
-/** Recognises a monotonic clock that has stood still. No copy of such a request can have been executed. */
+/**
+ * Returns whether a write's only attempt had expired before it was sent. That happens if the monotonic clock has stood
+ * still, as on a sleeping laptop. No node can have executed such a write, so it is safe to start it again.
+ */
 function hadExpiredWhenSent({ response, attempts }: Reply, validUntil: number): boolean {
   const { clusterTimeMs = 0, durationMs } = response;
   return attempts === 1 && problemType(response) === "request-expired" && clusterTimeMs - durationMs > validUntil;

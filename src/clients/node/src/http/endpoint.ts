@@ -41,6 +41,7 @@ export class Endpoint {
     return performance.now() < this.#avoidUntil;
   }
 
+  /** Makes calls prefer other endpoints for a while. The endpoint is still used if there is no better one. */
   avoid(): void {
     this.failedAt = performance.now();
     this.#avoidUntil = this.failedAt + AVOID_MS;
@@ -50,7 +51,10 @@ export class Endpoint {
     this.#avoidUntil = 0;
   }
 
-  /** Records a broken connection. Another process may listen at a discovered address afterwards. */
+  /**
+   * Records a broken connection. Another process may listen at a discovered address afterwards, so that address must
+   * show the cluster's id again.
+   */
   disconnected(): void {
     this.avoid();
     this.isTrusted = this.clusterId === undefined;

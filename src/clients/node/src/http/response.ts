@@ -32,7 +32,7 @@ export function isSuccess({ status }: Result): boolean {
   return status >= 200 && status < 300;
 }
 
-/** Returns whether every attempt of the call gets this result. */
+/** Returns whether the cluster has stored this result under the idempotency key, so that every attempt gets it. */
 export function isStored({ headers, body }: Result): boolean {
   return headers ? headers["x-quorate-stored"] === "true" : body.stored === true;
 }
@@ -64,7 +64,10 @@ export function retryAfterMs({ headers, body }: Result): number | undefined {
   return Number.isNaN(delayMs) ? undefined : Math.max(0, delayMs);
 }
 
-/** The error never quotes another body than a problem, because the page of a proxy could repeat the token. */
+/**
+ * Converts a refusal to an error. It quotes the body only if that is a problem document of Quorate, because the error
+ * page of a proxy could repeat the token.
+ */
 export function problemError(result: Result, outcome: Outcome | undefined): ProblemError {
   const { status, body } = result;
   const type = problemType(result);

@@ -27,14 +27,20 @@ export function secureContext({ ca, cert, key }: ClientOptions): () => tls.Secur
   return () => context;
 }
 
-/** Node.js would take a file's name for an empty list of CAs. The error leaves out the value, which may be secret. */
+/**
+ * Checks that an option is PEM text, because Node.js would silently treat a file name as an empty list of CAs. The
+ * error leaves out the value, which may be secret.
+ */
 function pem(name: string, value: unknown): string {
   const text = value instanceof Uint8Array ? Buffer.from(value).toString() : value;
   if (typeof text === "string" && text.includes("-----BEGIN ")) return text;
   throw new TypeError(`invalid ${name}: expected the contents of a PEM file, as readFileSync returns them`);
 }
 
-/** Node.js trusts only its bundled CAs and `NODE_EXTRA_CA_CERTS`. A list replaces both, so this one includes them. */
+/**
+ * Returns the CAs to trust by default. Node.js alone trusts only its bundled CAs and `NODE_EXTRA_CA_CERTS`, and not
+ * those of the system. An explicit list replaces both, so the result includes them too.
+ */
 function systemCas(): string[] {
   const { SSL_CERT_FILE, NODE_EXTRA_CA_CERTS } = process.env;
   // Node.js 22.15 and later can also read the stores of Windows and macOS.

@@ -7,7 +7,7 @@ import type { Watch, WatchEvent } from "./types.js";
 import { keyOf, valueOf } from "./values.js";
 
 const PROGRESS_MS = 500;
-/** A node is left when its `progress` events have been this far behind for this long. */
+/** The watch reconnects when its node's `progress` events have reported more than this lag for this long. */
 const LAG_MAX_MS = 2000;
 
 type Stream = { events: EventStream; endpoint: Endpoint };

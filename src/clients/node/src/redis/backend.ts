@@ -25,6 +25,7 @@ export const json: Serializer = {
   },
 };
 
+// Sets KEYS[2] only if the lock KEYS[1] still has the fencing token ARGV[1].
 // The token is compared as text, because Lua's numbers are floats.
 const FENCED_SET = `
 local lock = redis.call('GET', KEYS[1])
@@ -80,7 +81,8 @@ export class RedisBackend implements Backend {
       }
       if (token) return { found: undefined, token };
 
-      // Another program may keep writing such values, so the second one is left alone.
+      // An unreadable value is deleted, so that the next read gets the fill lease. Another program may keep writing
+      // such values, so this is tried only once.
       if (hasDiscarded) return undefined;
       await this.#send("DELEX", key, "IFEQ", data).catch(ignore);
     }

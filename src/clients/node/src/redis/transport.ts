@@ -13,7 +13,10 @@ export type Command = [name: string, ...args: (string | Buffer)[]];
 /** Receives a reply that arrives after its command has timed out, to undo the command. */
 type OnLate<T> = (reply: T) => void;
 
-/** Sends commands with a timeout, and keeps blocking commands off the application's connection. */
+/**
+ * Sends commands with a timeout. A blocking command would delay all others on the application's connection (`shared`),
+ * so it runs on a duplicate: an additional client with the same options.
+ */
 export class Transport {
   readonly breaker: Breaker = new Breaker(async () => this.send(undefined, ["PING"]));
   readonly #idle = new Map<Adapter, NodeJS.Timeout>();

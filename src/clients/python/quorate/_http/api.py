@@ -34,6 +34,8 @@ _OPERATION_POLL_SECONDS = 0.1
 
 
 class Fence(NamedTuple):
+    """A lock's name and fencing token. The cluster refuses a write that carries them if the lock has been lost."""
+
     lock_name: str
     token: int
 
@@ -50,7 +52,10 @@ def target(path: str, node_timeout: float, query: str = "") -> str:
 
 
 def hedged_target(transport: Transport, path: str, query: str = "") -> str:
-    """The node's timeout is shorter than the call's, so that a node which cannot serve the call reports why."""
+    """Returns the path and query of a hedged request, which is sent again if its node is silent.
+
+    The node's timeout is shorter than the call's, so that a node which cannot serve the call reports why.
+    """
     return target(path, transport.options.timeout * 0.8, query)
 
 
@@ -185,7 +190,8 @@ async def scan_page(
 
 
 async def invalidate(transport: Transport, selection: dict[str, Any]) -> None:
-    # Half of the call's timeout leaves time for a second node.
+    # An invalidation has only one attempt at a time. The node gets half of the call's timeout, which leaves time to try
+    # a second node.
     timeout = transport.options.timeout
     request = Request(
         Kind.WRITE, "POST", target("/v1/invalidate", timeout / 2), lambda response: response.json()["invalidated"]

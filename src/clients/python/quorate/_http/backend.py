@@ -1,4 +1,4 @@
-"""The backend that gives loads and locks their requests over HTTP."""
+"""The backend that sends the requests of loads and locks over HTTP, and records their failures in the breaker."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence

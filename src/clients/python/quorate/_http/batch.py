@@ -1,4 +1,8 @@
-"""Combines the results of a batch's attempts."""
+"""Combines the results of a batch's attempts.
+
+The whole batch is sent again while an operation has a transient refusal. A write is settled once it has a result that
+every later attempt would repeat: a success, or a refusal that the cluster has stored under the idempotency key.
+"""
 
 from collections.abc import Sequence
 

@@ -1,5 +1,8 @@
-"""Runs the calls of a synchronous client in an event loop on a background thread. A hedge needs concurrent requests,
-and one loop provides them for any number of calling threads."""
+"""Runs the calls of a synchronous client in an event loop on a background thread.
+
+A call needs concurrent requests, because it tries a second node while the first is silent. One loop provides them for
+any number of calling threads.
+"""
 
 import asyncio
 import concurrent.futures

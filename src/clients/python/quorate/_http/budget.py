@@ -1,4 +1,9 @@
-"""The hedge budget, which keeps a slow cluster from getting much more than its usual load."""
+"""The hedge budget, which keeps a slow cluster from getting much more than its usual load.
+
+A hedge is an extra attempt that a call sends because its earlier attempts are silent. Each hedge adds to a debt, and
+each new call repays a tenth of a hedge. The debt may grow up to the burst, which is `_BURST_HEDGES_MIN` hedges plus one
+for each call that was in flight at the peak.
+"""
 
 import math
 

@@ -1,4 +1,9 @@
-"""One call: its attempts, retries and hedges, and its outcome."""
+"""One call: its attempts, retries and hedges, and its outcome.
+
+A call is one operation of the application, and an attempt is one HTTP request for it. After a transient failure, the
+call retries. If its attempts are silent, it hedges: it sends another attempt without cancelling them. A response
+settles the call if it is a success, or a refusal that the cluster has stored under the write's idempotency key.
+"""
 
 import asyncio
 import math
@@ -222,7 +227,10 @@ class Call(Generic[T]):
         return None
 
     def _refund_hedges(self, winner: _Attempt) -> None:
-        """An earlier attempt is still silent, so the fault was one node's, and the hedges have added no load."""
+        """Refunds the budget after an attempt has overtaken an earlier one that is still silent.
+
+        Only that attempt's node was at fault, and the cluster is not slow, so the hedges have added no load.
+        """
         if winner.is_forced:
             self._transport.budget.clear()
         elif winner.is_hedge:

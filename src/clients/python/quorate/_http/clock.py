@@ -1,4 +1,7 @@
-"""The cluster time, which the client advances with a monotonic clock because its own wall clock may be wrong."""
+"""The cluster time, which the client advances with a monotonic clock because its own wall clock may be wrong.
+
+A write needs it to state its validity: the cluster time after which no node may execute the write.
+"""
 
 from .messages import Response
 

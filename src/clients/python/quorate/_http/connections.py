@@ -19,8 +19,11 @@ class _Lost(aiohttp.ClientError):
 
 
 async def _prevent_retry(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """aiohttp repeats a request after these errors. If that repetition then failed to connect, a write that may have
-    been applied would look as if it had never been sent."""
+    """Replaces the errors of a broken connection with `_Lost`, because aiohttp would repeat the request after them.
+
+    If that repetition then failed to connect, a write that may have been applied would look as if it had never been
+    sent.
+    """
     try:
         return await send(request)
     except aiohttp.ClientConnectorError:

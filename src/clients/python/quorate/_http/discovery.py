@@ -1,4 +1,8 @@
-"""Learns the other nodes in the background, and verifies that each address belongs to the cluster."""
+"""Learns the other nodes in the background, so that a call can prefer the nodes that store its key.
+
+The given endpoints are those that the application has passed to the client. Any other address is used only after it has
+shown the id of this cluster.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,7 @@
-"""The requests of fill leases and locks, as coroutines over a Transport. `Backend` describes their results."""
+"""The requests of fill leases and locks, as coroutines over a Transport. `Backend` describes their results.
+
+A fill lease is the exclusive right to load one missing key. A fill stores the loaded value with the lease's token.
+"""
 
 import json
 from collections.abc import Callable
@@ -23,7 +26,11 @@ async def ping(transport: Transport) -> None:
 
 
 async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, wait_ms: int) -> Lookup:
-    """Reads without a lease first, because a read with `fill` cannot be hedged: its losing copy would keep the lease."""
+    """Reads a key, and requests its lease if it is missing or due for a refresh.
+
+    A read with `fill` cannot be hedged (sent to a second node while the first is silent), because the losing copy would
+    keep the lease. An ordinary read therefore comes first, and the lease is requested from the node that served it.
+    """
 
     def parse_first_read(response: Response) -> tuple[bytes | None, bool]:
         if response.status == 404:

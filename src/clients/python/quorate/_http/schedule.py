@@ -1,4 +1,9 @@
-"""Decides where and when a call sends its next attempt."""
+"""Decides where and when a call sends its next attempt.
+
+Each call has one Schedule. It prefers the endpoint with the fewest of the call's attempts in flight, then one that is
+not avoided because of a recent failure, and then the one that was tried least. Only a repeated attempt at an endpoint
+waits for the backoff.
+"""
 
 import math
 import random

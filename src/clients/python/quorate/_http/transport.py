@@ -1,4 +1,9 @@
-"""The state that the calls of one client share, and the three ways to send a request: hedged, idempotent and unhedged."""
+"""The state that the calls of one client share, and the three ways to send a request.
+
+`send` hedges: if a node is silent, it sends another attempt without waiting for a failure. `send_idempotent` does the
+same for a write, with an idempotency key and a validity, which is the cluster time after which no node may execute the
+write. `send_unhedged` has one attempt at a time, each after a probe: a request for `/readyz` that finds a live node.
+"""
 
 import asyncio
 import secrets
@@ -32,7 +37,7 @@ _PROBE = Request(Kind.PROBE, "GET", "/readyz", _require_cluster_time)
 
 
 class Transport:
-    """It belongs to the event loop of its first call."""
+    """The connections, endpoints, clock and hedge budget of a client. It belongs to the loop of its first call."""
 
     def __init__(self, options: HttpOptions) -> None:
         self.options = options

@@ -24,7 +24,10 @@ _REPORTED_EVENTS = {"put", "delete", "expire", "evict", "invalidate", "reset"}
 
 
 class Feed:
-    """It reads only while the application waits for an event, so a slow application is not mistaken for silence."""
+    """The stream behind a `Watch`.
+
+    It reads only while the application waits for an event, so a slow application is not mistaken for a silent node.
+    """
 
     def __init__(self, transport: Transport, prefix: Key, after: str | None) -> None:
         self.transport = transport
