@@ -171,8 +171,10 @@ func (b entryBody) value() Value {
 		if b.ValueB64[0] == '"' && json.Unmarshal(b.ValueB64, &data) == nil {
 			return Value{Bytes, string(data)}
 		}
-		// This is a collection with a binary element. The HTTP API shows all its strings in base64.
-		return Value{JSON, string(b.ValueB64)}
+
+		// A collection with a binary element has all its strings in base64. It keeps the name of the field, so that
+		// the application cannot mistake those strings for text.
+		return Value{JSON, `{"value_b64":` + string(b.ValueB64) + "}"}
 	}
 
 	var text string

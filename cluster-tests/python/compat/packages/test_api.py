@@ -210,6 +210,21 @@ def test_values_read_the_same_in_every_client(loop, http_targets):
 
 
 @for_each_http_client
+async def test_collections_read_as_json(s):
+    a = await s.driver()
+    cases = [
+        (["RPUSH", "a"], ["a"]),
+        (["RPUSH", "a", b"\xff"], {"value_b64": ["YQ==", "/w=="]}),
+        (["HSET", "a", b"\xff"], {"value_b64": {"YQ==": "/w=="}}),
+    ]
+
+    for index, ([command, *elements], expected) in enumerate(cases):
+        key = s.name(f"collection:{index}")
+        await s.command(command, key, *elements)
+        same(await read(a, key), expected, f"the value after {command} {elements}")
+
+
+@for_each_http_client
 async def test_keys_may_contain_any_bytes(s):
     """The keys have no unique prefix, so each client has its own namespace."""
     await s.api("PUT", f"/v1/namespaces/{s.prefix}", {})

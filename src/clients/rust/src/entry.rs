@@ -146,7 +146,7 @@ impl ReceivedEntry {
 
     pub(crate) fn entry(self) -> Result<FetchedEntry, ClientError> {
         let value = match (self.value, self.value_b64) {
-            (_, Some(encoded)) => EntryValue::Bytes(decoded(&encoded)?),
+            (_, Some(encoded)) => binary_value(&encoded)?,
             (Some(value), None) if value.get().starts_with('"') => {
                 let text: String =
                     serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?;
@@ -166,11 +166,17 @@ impl ReceivedEntry {
     }
 }
 
-fn decoded(encoded: &RawValue) -> Result<Bytes, ClientError> {
-    let text: String = serde_json::from_str(encoded.get()).map_err(|_| {
-        invalid_entry("the collection has elements that are not UTF-8 text; read it over the Redis protocol")
-    })?;
-    Ok(BASE64.decode(text).map_err(|error| invalid_entry(&error.to_string()))?.into())
+/// Converts the field `value_b64`, which contains bytes or a collection with a binary element.
+fn binary_value(encoded: &RawValue) -> Result<EntryValue, ClientError> {
+    if let Ok(text) = serde_json::from_str::<String>(encoded.get()) {
+        let bytes = BASE64.decode(text).map_err(|error| invalid_entry(&error.to_string()))?;
+        return Ok(EntryValue::Bytes(bytes.into()));
+    }
+
+    // All strings of the collection are in base64. It keeps the name of the field, so that the application
+    // cannot mistake those strings for text.
+    let collection = RawValue::from_string(format!(r#"{{"value_b64":{encoded}}}"#));
+    Ok(EntryValue::Json(collection.map_err(|error| invalid_entry(&error.to_string()))?))
 }
 
 fn invalid_entry(detail: &str) -> ClientError {
@@ -334,7 +340,7 @@ mod tests {
         assert_eq!(value(r#"{"value_b64":"AP8=","version":1}"#).bytes(), b"\0\xff");
         assert_eq!(value(r#"{"value":[1,2],"version":1}"#).json::<Vec<u8>>().unwrap(), [1, 2]);
         assert_eq!(value(r#"{"value":"x","version":1}"#).json::<String>().unwrap(), "x");
-        assert!(FetchedEntry::parse(br#"{"value_b64":["AP8="],"version":1}"#).is_err());
+        assert_eq!(value(r#"{"value_b64":["AP8="],"version":1}"#).bytes(), br#"{"value_b64":["AP8="]}"#);
     }
 
     #[test]

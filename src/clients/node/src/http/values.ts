@@ -62,7 +62,12 @@ export function valueFields(value: unknown): Body {
 }
 
 export function valueOf(body: Body): Value {
-  if (body.value_b64 !== undefined) return Buffer.from(body.value_b64, "base64");
+  if (typeof body.value_b64 === "string") return Buffer.from(body.value_b64, "base64");
+
+  // A collection with a binary element has all its strings in base64. It keeps the name of the field, so that the
+  // application cannot mistake those strings for text.
+  if (body.value_b64 !== undefined) return { value_b64: body.value_b64 };
+
   return typeof body.value === "string" && body.content_type !== undefined ? Buffer.from(body.value) : body.value;
 }
 

@@ -72,7 +72,11 @@ def value_fields(value: object) -> dict[str, Any]:
 
 def read_value(fields: Any) -> Any:
     if "value_b64" in fields:
-        return b64decode(fields["value_b64"])
+        # A collection with a binary element has all its strings in base64. It keeps the name of the field, so that
+        # the application cannot mistake those strings for text.
+        encoded = fields["value_b64"]
+        return b64decode(encoded) if isinstance(encoded, str) else {"value_b64": encoded}
+
     value = fields["value"]
     return value.encode() if isinstance(value, str) and "content_type" in fields else value
 
