@@ -48,6 +48,9 @@ pub async fn group(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> {
 }
 
 /// A node's own replica of a group, with its digest: a hash of its state, by which replicas are compared.
+///
+/// # Errors
+/// As for [`group`].
 pub async fn replica(node: SocketAddr, group: u64) -> anyhow::Result<GroupView> {
     let path = format!("/v1/cluster/groups/{group}?local=true&digest=true");
     call(node, Method::GET, &path, Value::Null).await?.parse()

@@ -303,6 +303,9 @@ impl Node {
     ///
     /// If the collection was copied from another node, the returned `TransferCharge` accounts for the
     /// memory of the copy. The caller keeps it for as long as it keeps the entry.
+    ///
+    /// # Errors
+    /// The collection cannot be read from its group before the deadline.
     pub async fn fetch_collection(
         &self,
         key: &Key,
