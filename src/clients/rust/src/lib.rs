@@ -240,7 +240,9 @@ impl Client {
             Err(ClientError::Rejected(problem))
                 if problem.problem_type() == ProblemType::UnknownNamespace =>
             {
-                self.call(&ApiRequest::new(Method::PUT, path).json(&json!({})).idempotent()).await.map(drop)
+                // Unlike `PUT`, this keeps the settings if another client has created the namespace
+                // meanwhile.
+                self.call(&ApiRequest::new(Method::PATCH, path).json(&json!({})).idempotent()).await.map(drop)
             }
             found => found.map(drop),
         }
