@@ -80,12 +80,15 @@ async fn watch_around(nodes: Vec<ClusterNode>, done: Arc<AtomicBool>) -> Copy {
         let node = &nodes[round % nodes.len()];
         let mut watcher = node.watches().watch(everything(), cursor);
         watcher.begin().await;
-        let deadline = Instant::now() + Duration::from_millis(300);
         let was_done = done.load(Ordering::SeqCst);
+        let started = Instant::now();
+        let deadline = started + Duration::from_millis(300);
         loop {
             let event = timeout(LONG, watcher.next()).await.expect("a progress comes all the time");
             copy.apply(node, &event).await;
-            let is_all = matches!(event, WatchEvent::Progress(known) if was_done && known + LONG > deadline);
+
+            // `Progress(known)` means that all changes up to the time `known` have been delivered.
+            let is_all = matches!(event, WatchEvent::Progress(known) if was_done && known >= started);
             if Instant::now() >= deadline && (!was_done || is_all) {
                 break;
             }
