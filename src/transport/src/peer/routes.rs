@@ -350,6 +350,12 @@ impl RouteTable {
         }
     }
 
+    /// Returns whether a route to a peer is a relay with a hop that is about to be tested with a burst.
+    fn has_untested_hop(&self, route: Route, peer: NodeId) -> bool {
+        let Route::Relay(via) = route else { return false };
+        self.link(via).awaits_burst || self.reported(via, peer).is_some_and(|link| link.awaits_burst)
+    }
+
     /// Records that the route in use has delivered a response in this interval.
     pub(super) fn record_delivery(&mut self, peer: NodeId) {
         if let Some(path) = self.peers.get_mut(&peer) {
@@ -471,11 +477,12 @@ impl RouteTable {
 
         let reroute_after = reroute_after.filter(|_| preferred != current);
         let outdone_for = if reroute_after.is_some() { self.peers[&peer].outdone_for + 1 } else { 0 };
-        let route = if reroute_after.is_some_and(|reroute_after| outdone_for >= reroute_after) {
-            preferred
-        } else {
-            current
-        };
+        let is_due = reroute_after.is_some_and(|reroute_after| outdone_for >= reroute_after);
+
+        // The hops of a relay may prove to be as narrow as the link that it replaces. Each change of route
+        // loses the data that has crossed so far, so the narrow link stays until they have been tested.
+        let awaits_test = self.uses_narrow_link(current, peer) && self.has_untested_hop(preferred, peer);
+        let route = if is_due && !awaits_test { preferred } else { current };
 
         // A narrow link that stays in use is slow, but the peer is not unreachable. Otherwise a cluster whose
         // links are all narrow would stop.

@@ -229,3 +229,25 @@ async fn no_node_counts_as_impaired_while_all_links_are_found_narrow() {
     }
     assert!(nodes[1].has_only_a_narrow_link_to(3));
 }
+
+/// Regression test: a relay was chosen before its hops had been tested, and abandoned again. Each change of
+/// route lost the data in flight, so followers missed their heartbeats and replaced their leader.
+#[tokio::test(start_paused = true)]
+async fn route_stays_direct_while_all_links_are_found_narrow() {
+    let (nodes, faults) = start_nodes(3).await;
+
+    // The hops of the relay pass the first part of a burst, so their test outlasts the delay of a reroute.
+    faults.lock().push(([1, 2], Fault::Rate(5_000)));
+    faults.lock().extend([[1, 3], [2, 3]].map(|link| (link, Fault::Rate(40_000))));
+    let sender = nodes[0].clone();
+    tokio::spawn(async move { last_failure(&sender, Lane::Control, 2).await });
+
+    for _ in 0..200 {
+        sleep(Duration::from_millis(50)).await;
+        for node in &nodes {
+            let links = node.links();
+            assert!(links.values().all(|link| link.route == Route::Direct), "{links:?}");
+        }
+    }
+    assert!(nodes[0].has_only_a_narrow_link_to(2));
+}
