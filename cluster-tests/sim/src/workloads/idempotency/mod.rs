@@ -184,7 +184,10 @@ impl IdempotencyWorkload {
     /// Checks that a node executes a new request in the slot of the key `name`. The request is valid until
     /// shortly after the node's cluster time, which is the replicated clock of the meta group.
     fn check_accepts(&mut self, sim: &mut Simulation, node: u64, name: &str) -> Result<(), Violation> {
-        let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS;
+        // A node whose boot clock has jumped overestimates the cluster time. The groups remember the times
+        // that its requests have stated, and refuse earlier ones (`docs/reference/limitations.md`).
+        let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS + sim.cluster.suspended_ns;
+
         loop {
             let request = Arc::new(generator::probe(self.requests.len(), name));
             if let Some(machine) = sim.cluster.machines.get(&node) {
@@ -194,12 +197,14 @@ impl IdempotencyWorkload {
             sim.until("a new idempotent request ends", READ_WITHIN_NS, |_| Arc::strong_count(&request) == 1)?;
             self.requests.push(request.clone());
 
+            let until_ms = request.valid_until_ms.get();
+            sim.cluster.trace.event(format!("node {node} ran a new request, valid until {until_ms:?}"));
+
             let results = request.writes[0].results.lock().clone();
             if results.stored.iter().any(|written| matches!(written.reply, Reply::Written(_))) {
                 return Ok(());
             }
             if sim.cluster.now_ns >= until_ns {
-                let until_ms = request.valid_until_ms.get();
                 let detail = format!("node {node} refuses a new request until {until_ms:?}: {results:?}");
                 return Err(Violation::new("idempotency-blocked", detail));
             }
