@@ -18,6 +18,7 @@ fn moved(before: &SlotTable, after: &SlotTable) -> usize {
     (0..SLOTS).filter(|&slot| before.group_of(slot) != after.group_of(slot)).count()
 }
 
+/// An arc is one contiguous range of slots.
 #[test]
 fn a_new_cluster_has_one_arc_for_each_group() {
     let thirds = [range(0, 5461, 1), range(5462, 10922, 2), range(10923, 16383, 3)];
@@ -34,6 +35,8 @@ fn adding_and_removing_a_group_causes_little_fragmentation() {
         let after = before.balanced_among(&(1..=groups + 1).collect());
         assert_eq!(moved(&before, &after), after.slots_of(groups + 1).len());
         let pieces = after.ranges().len();
+
+        // If the new group took a separate range from each old one, there would be `2 * groups` ranges.
         assert!(pieces <= groups as usize * 7 / 4, "{pieces} ranges for {groups} groups and one");
         let again = after.balanced_among(&(1..=groups).collect());
         assert_eq!(again.ranges().len(), groups as usize);
@@ -89,6 +92,7 @@ proptest! {
     /// Applies to any starting table, including a heavily fragmented one.
     #[test]
     fn shares_are_equal_and_movement_is_minimal(
+        // `cuts` has the slots at which a new range begins, and `owners` has the group of each range.
         cuts in btree_set(0..SLOTS, 0..200), owners in vec(1..40u32, 201), groups in btree_set(1..60u32, 1..50),
     ) {
         let mut owners = owners.into_iter();
@@ -109,6 +113,8 @@ proptest! {
             prop_assert!((least..=least + 1).contains(&own));
             gained += own.saturating_sub(had);
         }
+
+        // No assignment could move fewer slots than the groups have gained.
         prop_assert_eq!(moved(&before, &after), gained);
         prop_assert_eq!(after.balanced_among(&groups), after.clone());
         prop_assert_eq!(SlotTable::from_ranges(after.ranges().iter().copied()), Ok(after.clone()));

@@ -369,6 +369,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    /// Returns the shortage of a node with log segments of 1 MiB and `data` bytes in one group. `before` is
+    /// the shortage at the previous check.
     fn kind(free: u64, volume: u64, data: u64, before: Option<Shortage>) -> Option<Shortage> {
         let data = DataSizes { all_maps: data, largest_map: data, snapshots: 0 };
         shortage(&DiskPlan::new(Some(64 * MIB), MIB), free, volume, &data, before).map(|(kind, _)| kind)
@@ -391,6 +393,8 @@ mod tests {
         let most = DiskPlan::new(Some(64 * MIB), MIB).data_bytes_max(64 * MIB);
         let with_data = |data, before| kind(30 * MIB, 64 * MIB, data, before);
         assert_eq!((with_data(most, None), with_data(most + 2, None)), (None, Some(Shortage::TooMuchData)));
+
+        // Once the disk counts as full, it needs space for one more log segment before writes resume.
         assert!(with_data(most, Some(Shortage::TooMuchData)).is_some());
         assert_eq!(with_data(most - MIB, Some(Shortage::TooMuchData)), None);
     }

@@ -277,10 +277,14 @@ mod tests {
         let [small, large] = [1, 4].map(|mib| insert(&views, Purpose::Client, mib));
         let backup = insert(&views, Purpose::Backup, 4);
         let migration = insert(&views, Purpose::Migration, 16);
+
+        // Clients' views may retain a quarter of `memory_max`, which is 2 MiB, so the larger one is
+        // dropped. That limit does not apply to backups and migrations, so 1 + 4 + 16 MiB remain.
         views.enforce_limits(&config, |_| None);
         assert_eq!(views.retained_bytes(), 21 * MIB);
         assert_eq!([small, large, backup].map(|id| views.touch(id).is_ok()), [true, false, true]);
 
+        // Only the view of a migration is kept when it is idle.
         tokio::time::advance(FROZEN_VIEW_IDLE_TIMEOUT).await;
         views.enforce_limits(&config, |_| None);
         assert_eq!(views.retained_bytes(), 16 * MIB);

@@ -501,6 +501,8 @@ mod tests {
     #[test]
     fn data_directory_of_a_prerelease_build_is_refused() {
         for format in [1, 7] {
+            // Those builds called the field `format` instead of `format_version`, so its value is
+            // irrelevant.
             let file = format!(r#"{{"format":{format},"node":1,"store":"a","cluster":null,"floors":{{}}}}"#);
             let error = parse(file.as_bytes()).unwrap_err();
             assert!(error.to_string().contains("predates version 0.1.0"), "{error}");
@@ -511,6 +513,8 @@ mod tests {
     fn failed_write_leaves_the_identity_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = IdentityFile::open(dir.path(), 3).unwrap();
+
+        // The identity is first written to `node.new`, so a directory with that name makes the write fail.
         let in_the_way = dir.path().join("node.new");
         fs::create_dir(&in_the_way).unwrap();
         assert!(file.set_cluster(membership("a")).is_err());

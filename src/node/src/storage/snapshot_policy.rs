@@ -158,9 +158,12 @@ fn pause_after(failures: u32) -> Duration {
 mod tests {
     use super::*;
 
+    /// A snapshot is due when its urgency reaches 1.0, for example after 1000 bytes of log or 600 seconds.
     const POLICY: Policy =
         Policy { log: 1000, changes: SNAPSHOT_CHANGES, interval: Duration::from_secs(600) };
 
+    /// Returns a group with unlimited disk space that has written `new_bytes` of log since its last
+    /// snapshot, which was `waited` seconds ago.
     fn stats(new_bytes: u64, snapshot_bytes: u64, waited: u64) -> GroupStats {
         let waited = Duration::from_secs(waited);
         GroupStats {
@@ -196,6 +199,8 @@ mod tests {
         assert_eq!(POLICY.urgency(&stats(1, 0, 600)), Some(1.0));
         assert_eq!(POLICY.urgency(&stats(1, 0, 599)), None);
         assert_eq!(POLICY.urgency(&stats(0, 0, 6000)), None, "nothing is new");
+
+        // The new log must have at least 1/64 of the size of the snapshot (`SNAPSHOT_WORTH_DIVISOR`).
         assert_eq!(POLICY.urgency(&stats(1, 6400, 600)), None, "6400 bytes for one");
         assert_eq!(POLICY.urgency(&stats(100, 6400, 600)), Some(1.0));
     }
@@ -205,6 +210,8 @@ mod tests {
         let due = |map_bytes, new_bytes, waited| {
             POLICY.urgency(&GroupStats { map_bytes, ..stats(new_bytes, 60 << 20, waited) }).is_some()
         };
+
+        // The map must have shrunk to less than half of the snapshot's 60 MiB.
         assert!(due(0, 1, 600) && due(0, 0, 600) && due(29 << 20, 1, 600));
         assert!(!due(0, 1, 599) && !due(30 << 20, 1, 600));
         let last_keys_deleted = GroupStats { map_bytes: 0, ..stats(1, 6400, 600) };
@@ -217,6 +224,8 @@ mod tests {
             POLICY.urgency(&GroupStats { in_flight: true, changes: u64::MAX, ..stats(1 << 40, 0, 6000) }),
             None
         );
+
+        // The log is given up only if the disk has no headroom and the log exceeds four times `POLICY.log`.
         assert!(!POLICY.exceeds_retention(1 << 40, 1) && !POLICY.exceeds_retention(4000, 0));
         assert!(POLICY.exceeds_retention(4001, 0));
     }
@@ -226,6 +235,8 @@ mod tests {
         let with_headroom = |new_bytes, headroom_bytes| {
             POLICY.urgency(&GroupStats { headroom_bytes, ..stats(new_bytes, 1 << 20, 0) })
         };
+
+        // The log may take half of the space that is available to it, but always at least `POLICY.log`.
         assert_eq!((with_headroom(4999, 5001), with_headroom(5000, 5000)), (None, Some(1.0)));
         assert_eq!((with_headroom(999, 0), with_headroom(1000, 0)), (None, Some(1.0)));
     }
@@ -238,6 +249,8 @@ mod tests {
                 .is_some()
         };
         assert!(at_limit(1, 0, 0) && !at_limit(0, 0, 0));
+
+        // Even after nine failures, the next attempt waits only for one second.
         assert!(at_limit(1, 9, 1) && !at_limit(1, 9, 0));
     }
 
@@ -246,6 +259,9 @@ mod tests {
         let filling = |bytes, grown_bytes| {
             POLICY.urgency(&GroupStats { filling: true, grown_bytes, ..stats(bytes, 0, 0) })
         };
+
+        // The threshold is four times the usual 1000 bytes, or 1000 plus the growth of the map if that is
+        // more.
         assert_eq!((filling(3999, 0), filling(4000, 0)), (None, Some(1.0)));
         assert_eq!((filling(9999, 9000), filling(10_000, 9000)), (None, Some(1.0)));
         assert_eq!(POLICY.urgency(&GroupStats { grown_bytes: 9000, ..stats(1000, 0, 0) }), Some(1.0));
@@ -254,6 +270,8 @@ mod tests {
     #[test]
     fn corrupt_snapshot_is_replaced_without_new_log() {
         let corrupt = |waited| GroupStats { corrupt: true, in_flight: true, ..stats(0, 6400, waited) };
+
+        // Attempts are 8 seconds apart, or more after over three failures.
         assert_eq!(POLICY.urgency(&corrupt(7)), None);
         assert_eq!(POLICY.urgency(&corrupt(8)), Some(f64::INFINITY));
         assert_eq!(POLICY.urgency(&GroupStats { failures: 4, ..corrupt(8) }), None);
@@ -262,6 +280,8 @@ mod tests {
     #[test]
     fn failures_are_retried_with_backoff() {
         let failed = |failures, waited| POLICY.urgency(&GroupStats { failures, ..stats(5000, 0, waited) });
+
+        // The pause is `2^failures` seconds. The urgency is 5 because the log has five times its threshold.
         assert_eq!((failed(1, 1), failed(1, 2)), (None, Some(5.0)));
         assert_eq!((failed(3, 7), failed(3, 8)), (None, Some(5.0)));
         assert_eq!(failed(u32::MAX, SNAPSHOT_RETRY_MAX.as_secs()), Some(5.0));

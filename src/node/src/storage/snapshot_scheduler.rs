@@ -395,8 +395,12 @@ mod tests {
     #[test]
     fn writes_during_a_snapshot_count_as_growth() {
         let snapshots = Snapshots::default();
+
+        // Growth is measured from the smallest size that the map has had since the last snapshot began.
         let least = |map_bytes| snapshots.last(1, map_bytes, Instant::now()).map_bytes_min;
         assert_eq!([least(5), least(0), least(10)], [5, 0, 0]);
+
+        // The map had 10 bytes when this snapshot began, and has 90 when it is complete.
         snapshots.succeeded(1, Duration::ZERO, 10);
         assert_eq!(least(90), 10);
     }

@@ -309,6 +309,8 @@ mod tests {
 
     #[test]
     fn node_failure_makes_only_earlier_transactions_overdue() {
+        // The argument is the time since a node failed. The result is the age at which a transaction is
+        // overdue.
         assert_eq!(overdue_age(None), TXN_OVERDUE);
         assert_eq!(overdue_age(Some(Duration::ZERO)), TXN_OVERDUE_AFTER_FAILURE);
         assert_eq!(overdue_age(Some(5 * TXN_OVERDUE_AFTER_FAILURE)), 4 * TXN_OVERDUE_AFTER_FAILURE);

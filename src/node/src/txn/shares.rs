@@ -136,6 +136,8 @@ mod tests {
     fn missing_reply_of_any_group_makes_the_outcome_unknown() {
         let share = |indexes: &[usize]| GroupShare { indexes: indexes.to_vec(), ..GroupShare::default() };
         let shares = Shares::from([(1, share(&[0, 2])), (2, share(&[1]))]);
+
+        // Group 1 has two commands and group 2 has one. `counts` says how many replies each group returns.
         let merge = |counts: &[(GroupId, usize)]| {
             let replies = |count| Replies { time_ms: 0, replies: vec![Reply::Found(None); count] };
             let responses = counts.iter().map(|&(group, count)| (group, replies(count))).collect();

@@ -70,6 +70,8 @@ mod tests {
         votes.record_prepare(1, Ok(Replies::default()));
         votes.record_lost_abort(error.clone());
         votes.record_prepare(2, Ok(Replies::default()));
+
+        // `None` means that it is unknown whether the transaction commits.
         assert_eq!(votes.count(), (None, Err(Failure::Error(error))));
     }
 }

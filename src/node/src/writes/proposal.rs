@@ -359,6 +359,8 @@ pub(super) fn declined(group: GroupId, bytes: usize, deadline: Instant, error: P
 mod tests {
     use super::*;
 
+    /// Returns a proposal's sequence number, the number below which all proposals have finished, and the
+    /// higher numbers that it newly reports as finished.
     fn acknowledgements(proposal: &PendingProposal<'_>) -> (u64, u64, Vec<u64>) {
         let tag = proposal.tag();
         (tag.id.sequence, tag.acknowledged_below, tag.acknowledged)
@@ -367,6 +369,8 @@ mod tests {
     #[test]
     fn slow_proposal_does_not_hold_back_the_acknowledgement_of_later_ones() {
         let proposals = Proposals::new(1);
+
+        // The argument is the group. Each group numbers its proposals from 0, and dropping one finishes it.
         let slow = proposals.begin(1);
         drop(proposals.begin(1));
         assert_eq!(acknowledgements(&proposals.begin(1)), (2, 0, vec![1]));

@@ -13,6 +13,7 @@ use crate::routing::{Attempt, attempt_of};
 use crate::rpc::Declined;
 use crate::writes::proposal::declined;
 
+/// Returns the client's error for a failed proposal to group 7.
 fn error_of(error: ProposeError, deadline: Instant) -> Error {
     match declined(7, 0, deadline, error) {
         Declined::Error(error) => error,

@@ -292,6 +292,8 @@ mod tests {
                 assert!(!are_joined((1, first.clone()), (2, second.clone())));
             }
         }
+
+        // A request whose sender has claimed keys at the leader (latches) is always sent alone.
         let latched = plain.with_latch(Some(7));
         assert!(!are_joined((1, latched.clone()), (1, latched)));
     }
