@@ -213,6 +213,7 @@ fn documents_cite_only_existing_files_tests_and_links() {
     for document in documents() {
         let text = fs::read_to_string(&document).unwrap();
         for word in text.split('`') {
+            // A path that contains `NAME` is a placeholder.
             let is_file =
                 word.ends_with(".rs") && !word.contains(char::is_whitespace) && !word.contains("NAME");
             if is_file && !paths.iter().any(|path| path.ends_with(&format!("/{word}"))) {
@@ -256,6 +257,8 @@ fn disabled_test_targets_contain_no_tests() {
         let has_doctests =
             ["src/clients/rust/", "src/telemetry/"].iter().any(|dir| source.path.starts_with(dir));
         let comments = source.text.lines().filter_map(|line| line.trim().strip_prefix("//"));
+
+        // Every second code fence closes a block, and so names no language.
         let mut languages = comments.filter_map(|line| line.split_once(" ```")).step_by(2);
         let is_runnable = languages.any(|(_, language)| !["text", "sh"].contains(&language));
         assert!(has_doctests || !is_runnable, "{} has an example; enable its crate's doctests", source.path);

@@ -53,6 +53,7 @@ fn whole_second_in(seconds: u64) -> u64 {
     quorate_runtime::clock::wall_ms() / 1000 + seconds
 }
 
+/// Writes 508 keys, which include every type, an expiry time and control characters.
 async fn fill(cluster: &Cluster) -> Redis {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for command in [
@@ -154,6 +155,7 @@ async fn field_expiry_times_survive_slot_migration_failover_and_restore() {
     source.client(0).post(slots, r#"{"first":5474,"last":5474,"to":2}"#).await.json(200);
     assert_field_expiry_times(&source, later, "the migration").await;
 
+    // Node 3 becomes the leader of the hashes' new group, and is then killed.
     source.client(0).send("PUT", "/v1/cluster/groups/2/leader", &[], r#"{"node":3}"#).await.json(200);
     source.servers.remove(2).kill();
     assert_field_expiry_times(&source, later, "the failover").await;
@@ -216,6 +218,8 @@ async fn restore_keeps_database_numbers_that_are_free() {
         source.client(0).put(&format!("/v1/namespaces/{name}"), &format!(r#"{{"db":{db}}}"#)).await.json(200);
     }
     text(&source, &["backup", "create", location], b"");
+
+    // New namespaces are numbered from 1024, so `own` takes the number that `taken` has in the backup.
     text(&target, &["namespace", "set", "own"], b"");
     text(&target, &["backup", "restore", location], b"");
     for (name, db) in [("jobs", 3), ("own", 1024), ("taken", 1025), ("pages", 1030)] {
@@ -223,7 +227,7 @@ async fn restore_keeps_database_numbers_that_are_free() {
     }
 }
 
-/// Flips a bit behind the header.
+/// Flips a bit near the end of the only file in `dir`, so that its header stays valid. Returns its path.
 fn corrupt_only_backup(dir: &Path) -> PathBuf {
     let file = fs::read_dir(dir).unwrap().next().unwrap().unwrap().path();
     let mut bytes = fs::read(&file).unwrap();
@@ -278,6 +282,8 @@ async fn damaged_header_is_reported_and_does_not_stop_the_schedule() {
     let location = dir.path().to_str().unwrap();
     let created = text(&cluster, &["backup", "create", location], b"");
     let (intact, _) = created.split_once(':').unwrap();
+
+    // The date makes this empty file the newest backup. The two other files are not backups.
     let damaged = "2999-01-01T00-00-00Z-full-682d.quorate";
     for name in [damaged, "2999-01-02T00-00-00Z-full-682d.quorate.unfinished", "2999-01-03T00-00-00Z.txt"] {
         fs::write(dir.path().join(name), "").unwrap();
@@ -336,6 +342,8 @@ async fn rdb_export_has_all_databases_and_refuses_field_ttls_that_its_format_lac
         redis.call("function flush").await;
         text(&cluster, &["import", dump], b"");
         assert_eq!(exported(&cluster), expected);
+
+        // A few seconds may have passed, so only the number of digits is compared.
         assert!(redis.call("httl fields fields 1 f").await.len() == "[:5000]".len());
         assert_eq!(redis.call("fcall answer 0").await, ":42");
     }
@@ -369,6 +377,8 @@ async fn rdb_file_is_imported() {
     let dump = Path::new(crate::support::ROOT).join("cluster-tests/data/rdb/redis_8_8.rdb");
     let dump = dump.to_str().unwrap();
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+
+    // The file has 23 keys that can be imported, a function, and three keys of unsupported types.
     let dry_run = run(&cluster, &["import", dump, "--dry-run"], b"");
     let printed = String::from_utf8_lossy(&dry_run.stderr);
     assert!(printed.contains("array (2 keys)") && printed.contains("vectorset (1 key)"), "{printed}");

@@ -96,6 +96,8 @@ async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
     let cluster = Cluster::of(1).await;
     let client = client(&cluster);
     let minute = Duration::from_secs(60);
+
+    // Dropping the guard must release the lock, or the next call would time out before the TTL ends.
     drop(client.lock("job", 10 * minute, Duration::ZERO).await.unwrap());
     let guard = client.lock("job", minute, minute).await.unwrap();
     assert!(matches!(client.lock("job", minute, Duration::ZERO).await, Err(LockError::Timeout { .. })));
@@ -103,6 +105,8 @@ async fn lock_guard_keeps_the_ttl_of_a_key_and_reports_its_loss() {
     guard.put("report", "2").await.unwrap();
     assert!(client.get("report").await.unwrap().unwrap().expires_in.is_some());
     assert!(matches!(guard.put("report", Put::new("3").if_absent()).await, Err(LockError::Client(_))));
+
+    // The lock is stored in this key, so deleting it takes the lock from its owner.
     client.delete("lock:job").await.unwrap();
     assert!(matches!(guard.put("report", "4").await, Err(LockError::Lost(_))));
     assert!(matches!(guard.release().await, Err(LockError::Lost(_))));
@@ -161,6 +165,8 @@ async fn client_receives_the_change_feed() {
     assert!(matches!(&events[0], ChangeEvent::Put { key, .. } if key == "user:1"), "{events:?}");
     let gone = matches!(&events[1], ChangeEvent::Removed { key, cause: RemovalCause::Delete, .. } if key == "user:1");
     assert!(gone, "{events:?}");
+
+    // The stream has an age only once it has caught up, so the test ends only if that happens.
     while changes.age().is_none() {
         changes.next().await.unwrap();
     }
@@ -227,6 +233,8 @@ async fn empty_and_longest_keys_work_over_both_protocols() {
     let cluster = Cluster::of(3).await;
     let client = client(&cluster);
     let mut redis = crate::support::Redis::connect(cluster.servers[1].resp).await;
+
+    // A key may have 65,536 bytes.
     let longest = "%".repeat(65_536);
     let overlong = "%".repeat(65_537);
     client.put("", "empty").await.unwrap();
@@ -251,6 +259,8 @@ async fn event_of_a_large_value_has_no_value_and_the_client_reads_it() {
     assert!(matches!(changes.next().await.unwrap(), ChangeEvent::Reset));
     let request = quorate_client::ApiRequest::new(axum::http::Method::GET, "/v1/watch/default");
     let mut body = client.open(&request).await.unwrap();
+
+    // An event leaves out a value above 256 KiB. `body` shows the events as the server sends them.
     let text = "x".repeat(300_000);
     let version = client.put("large", text.as_str()).await.unwrap().version;
     let mut events = String::new();

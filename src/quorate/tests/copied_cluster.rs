@@ -71,6 +71,8 @@ async fn copies_of_a_running_cluster_stop_and_stay_stopped_until_overridden() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["concurrent", "sequential"]).await;
     let originals = machine.start_all("original", &PRODUCTION).await;
+
+    // A node whose address has changed logs "checking that it is not a copy".
     assert!(!originals[0].log().contains("not a copy"), "a normal start makes no check");
     for copy in machine.spawn_all("concurrent", &STAGING) {
         copy.assert_refused().await;
@@ -82,6 +84,8 @@ async fn copies_of_a_running_cluster_stop_and_stay_stopped_until_overridden() {
     for (index, port) in PRODUCTION.into_iter().enumerate() {
         assert_eq!(listed["nodes"][index]["peer"], format!("{}:{port}", machine.ip));
     }
+
+    // The override has no effect while the original is still running.
     machine.replace_original("concurrent", 1);
     machine.spawn("concurrent", 1, &STAGING).assert_refused().await;
 
@@ -116,6 +120,8 @@ async fn copy_finds_an_original_that_has_moved_over_tls() {
 async fn copy_is_checked_at_each_start_until_its_cluster_records_the_address() {
     let machine = Machine::new();
     machine.create(&PRODUCTION, &["copy"]).await;
+
+    // No original is running, so the copy starts. It has no quorum that could record its new address.
     assert!(machine.spawn("copy", 1, &STAGING).logs("serving").await);
     // This original has no quorum.
     let original = machine.spawn("original", 1, &PRODUCTION);

@@ -66,6 +66,8 @@ fn corrupt_log(dir: &Path) {
     let oldest =
         segments.filter(|path| path.extension().is_some_and(|ending| ending == "wal")).min().unwrap();
     let mut bytes = std::fs::read(&oldest).unwrap();
+
+    // `QRBa` begins a batch, and byte 20 is in the checksummed part of its header.
     let first = bytes.windows(4).position(|window| window == b"QRBa").unwrap();
     bytes[first + 20] ^= 1;
     std::fs::write(&oldest, bytes).unwrap();
@@ -95,6 +97,7 @@ fn log_files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
+/// The end record is an empty file whose name states how far the log reaches.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_without_its_end_record_is_lost_until_the_record_is_back() {
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -198,7 +201,8 @@ fn run_cli(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
 }
 
-/// Cuts a stopped node's log before the batch that has `key`, as an interrupted copy could.
+/// Cuts a stopped node's log before the batch that has `key`, as an interrupted copy could. Each batch
+/// begins with the magic number `QRBa`.
 fn cut_log_before(dir: &Path, key: &str) {
     let find = |path: PathBuf| {
         let bytes = fs::read(&path).unwrap();
@@ -232,6 +236,8 @@ async fn node_whose_log_has_lost_its_end_is_refused_and_replaced_without_losing_
 
     cut_log_before(&machine.data(2), "key-20");
     let third = machine.spawn(3);
+
+    // The first refusal must not change the directory so that a second start succeeds.
     for _ in 0..2 {
         let log = machine.spawn(2).refusal().await;
         for expected in [".wal is corrupt at byte ", "has lost its end", "under its id", "quorate repair"] {

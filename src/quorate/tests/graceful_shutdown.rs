@@ -69,6 +69,8 @@ async fn shutdown_finishes_a_received_pipeline() {
     let mut redis = Redis::connect(process.resp).await;
     assert_eq!(redis.call("PING").await, "+PONG");
     let pipeline: Vec<u8> = (0..COMMANDS).flat_map(|at| request(&format!("SET key:{at} value"))).collect();
+
+    // This client sends a part of its command before the signal, and the rest after it.
     let mut halting = Redis::connect(process.resp).await;
     let command = request("SET a 1");
     halting.send(&command[..10]).await;

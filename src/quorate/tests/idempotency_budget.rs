@@ -98,6 +98,8 @@ async fn budget_follows_the_memory_limit_and_cannot_be_set_above_it() {
         assert!(refusal.contains(reason), "{refusal}");
     }
 
+    // Each of the two groups gets half of the budget. The budget is capped at the memory limit, and `auto`
+    // is a sixteenth of that limit.
     for (name, value, group_mib) in [
         ("memory-max", "128MiB", 4),
         ("idempotency-memory", "100MiB", 50),

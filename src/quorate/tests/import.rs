@@ -60,6 +60,8 @@ async fn an_invalid_key_stops_the_import_before_any_write_unless_it_is_skipped()
 async fn an_overlong_key_is_reported_and_the_import_continues() {
     let (cluster, mut redis) = cluster_with_small_values().await;
     let line = |len: usize| json!({ "key": "k".repeat(len), "value": 1 }).to_string();
+
+    // A key may have from 0 to 65,536 bytes.
     let lines = [0, 65_537, 65_536].map(line).join("\n");
     let result = text(&cluster, &["import", "-"], lines.as_bytes());
     assert!(result.starts_with("2 keys written, 1 skipped as invalid"), "{result}");
@@ -103,12 +105,16 @@ async fn a_copy_from_a_cluster_is_validated_and_a_failed_restore_reports_its_wri
     let location = directory.path().to_str().unwrap();
     text(&source, &["backup", "create", location], b"");
     let (code, message) = failure(&target, &["backup", "restore", location, "--replace"], b"");
+
+    // Exit code 6 means that the command was applied in part.
     assert!(code == 6 && message.contains("outcome: partial (at least 100 keys written"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exact_restore_deletes_nothing_if_a_value_is_too_large() {
     let source = Cluster::single().await;
+
+    // This creates a value that is one byte too large for the target.
     Redis::connect(source.servers[0].resp).await.call(&format!("SETRANGE large {VALUE_BYTES_MAX} x")).await;
     let directory = quorate_test_dir::tempdir().unwrap();
     let location = directory.path().to_str().unwrap();

@@ -24,9 +24,15 @@ fn restore(key: &str, payload: &[u8]) -> Vec<u8> {
 /// Returns the payload of a list with one element of about 16 MiB, compressed to 190 KB.
 fn compressed_list() -> Vec<u8> {
     const COPIES: u32 = 63_000;
+
+    // In LZF, `[0, b'x']` is one literal byte, and `[0xe0, 255, 0]` repeats the previous byte 264 times.
     let packed = [vec![0, b'x'], [0xe0, 255, 0].repeat(COPIES as usize)].concat();
+
+    // In RDB, `0x80` precedes a 32-bit length.
     let lengths =
         [packed.len() as u32, 1 + 264 * COPIES].map(|len| [&[0x80][..], &len.to_be_bytes()].concat());
+
+    // These bytes are the type (list), the number of elements, and the marker of an LZF string.
     with_trailer([&[1, 1, 0xc3][..], &lengths.concat(), &packed].concat())
 }
 
@@ -51,6 +57,8 @@ fn deadline() -> Instant {
 
 /// Stores a set with a duplicate member, as only a bug could.
 async fn store_invalid_set(cluster: &Cluster, name: &str) -> Key {
+    // The bytes are the tags of a collection and a set, the number of members, their total length, and
+    // twice the encoded member `a`.
     let encoded = Bytes::from_static(&[5, 2, 2, 6, 2, 1, b'a', 2, 1, b'a']);
     let key = Key::new(0, name.as_bytes()).unwrap();
     let content = content(&mut Decoder::new(encoded)).unwrap();
@@ -81,6 +89,9 @@ async fn a_transaction_is_discarded_once_its_restored_values_exceed_the_limit() 
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let payload = compressed_list();
     assert_eq!(redis.call("MULTI").await, "+OK");
+
+    // The commands are small enough to be queued, but their values expand to 95 MiB, and the limit is 65
+    // MiB.
     for _ in 0..6 {
         redis.send(&restore("list", &payload)).await;
         assert_eq!(redis.read_reply().await, "+QUEUED");

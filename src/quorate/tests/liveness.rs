@@ -55,6 +55,7 @@ async fn leaderships(servers: &[Server]) -> [(NodeId, u64); 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocked_event_loop_causes_no_election() {
+    // The certificates make the nodes use TLS.
     let certs = Certs::new();
     let cluster = start(|config| certs.configure(config, "node")).await;
     let before = leaderships(&cluster.servers).await;

@@ -27,6 +27,7 @@ async fn the_filter_is_changed_while_the_node_runs() {
     let changed = client.put("/v1/log", r#"{"filter":"debug,openraft=warn"}"#).await.json(200);
     assert_eq!(changed, json!({ "filter": "debug,openraft=warn", "before": "info" }));
     eventually("a line at debug", async || {
+        // A malformed request is logged at the debug level.
         client.raw(b"no request\r\n\r\n").await;
         shown("DEBUG").then_some(())
     })
@@ -44,6 +45,8 @@ async fn the_filter_is_changed_while_the_node_runs() {
 
     let (code, shown) = quorate(&process, &["log", "level", "warn", "--node", "1"]);
     assert_eq!((code, shown.as_str()), (Some(0), "warn   (before: debug,openraft=warn)"));
+
+    // There is no node 7, and exit code 3 means "not found".
     assert_eq!(quorate(&process, &["log", "level", "--node", "7"]).0, Some(3));
     assert_eq!(client.get("/v1/log").await.json(200), json!({ "filter": "warn" }));
 }

@@ -142,7 +142,7 @@ async fn bidirectional_mirrors_converge_despite_interruptions() {
     pair.agree("last", None).await;
 }
 
-/// Appends about 600 KB to a list, which then needs several chunks.
+/// Appends 60 elements, about 600 KB, to a list, which then needs several chunks.
 async fn grow_list(redis: &mut Redis, key: &str) -> String {
     redis.call(&format!("RPUSH {key}{}", format!(" {}", "x".repeat(10_000)).repeat(60))).await
 }
@@ -215,6 +215,8 @@ async fn rejected_key_is_reported_and_does_not_stop_the_others() {
 async fn partial_merge_does_not_report_not_applied() {
     let cluster = Cluster::single_with(|config| config.memory_max = 1 << 20).await;
     cluster.client(0).put("/v1/namespaces/default", r#"{"eviction":"allkeys-s3-fifo"}"#).await.json(200);
+
+    // A rank decides which of two conflicting writes wins. The keys are new, so any rank will do.
     let rank = StateRank { time_ms: 1, cluster: Bytes::from("other"), version: 1 };
     let state = |key: &'static str, bytes: usize| {
         let entry = Entry {
@@ -241,6 +243,8 @@ async fn partial_merge_does_not_report_not_applied() {
     assert_eq!(error.outcome, Some(Outcome::Unknown), "{error}");
 }
 
+/// A tombstone is a mirror's record that a key was deleted. Those of the namespace `NAME` are stored in
+/// `NAME.mirror`, which shares the quota of `NAME`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
 async fn tombstones_count_towards_the_quota_of_their_namespace() {
@@ -248,6 +252,8 @@ async fn tombstones_count_towards_the_quota_of_their_namespace() {
     const KEY_BYTES: usize = 10_000;
     let cluster = Cluster::single().await;
     let node = &cluster.servers[0].node;
+
+    // Sends the deletions of ten keys, which are numbered from `first` and padded to `KEY_BYTES`.
     let merge = async |namespace: &str, first: usize, cluster_id: &'static [u8]| {
         let rank = StateRank { time_ms: 1, cluster: Bytes::from_static(cluster_id), version: 1 };
         let deletion =
@@ -256,6 +262,9 @@ async fn tombstones_count_towards_the_quota_of_their_namespace() {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
         node.mirror().merge(namespace, &rank.cluster, decode_states(encoded.into())?, deadline).await
     };
+
+    // Each namespace is named after its eviction policy. A tombstone contains the id of the source cluster,
+    // so the length of that id must be limited too.
     for eviction in ["none", "allkeys-s3-fifo"] {
         let settings = format!(r#"{{"memory_max_bytes":{QUOTA_BYTES},"eviction":"{eviction}"}}"#);
         cluster.client(0).put(&format!("/v1/namespaces/{eviction}"), &settings).await.json(200);
@@ -352,8 +361,12 @@ async fn slow_transfer_does_not_overwrite_a_newer_state_in_an_exact_copy() {
     let mirror = Mirror::with_destination(from.clone(), copy.clone(), "");
     let stats = mirror.stats().clone();
     tokio::spawn(async move { mirror.run().await.unwrap() });
+
+    // The mirror has now read the large value, and cannot write it until `large_delay` is closed.
     copy.large_read.acquire().await.unwrap().forget();
     from.put("key", "new").await.unwrap();
+
+    // The hash tag puts this key into the group of `key`, so its change follows the one above.
     from.put("{key}later", "1").await.unwrap();
     let written_ns = clock::boot_ns();
     eventually("other keys pass the transfer", async || copy.length("{key}later")).await;

@@ -33,6 +33,8 @@ async fn status(cluster: &Cluster, authorization: Option<&str>, method: &str, pa
     cluster.client(0).send(method, path, &headers, String::new()).await.status
 }
 
+/// The rights are `admin`, `metrics` and `replicate`, which Quorate adds to Redis's ACL rules for its HTTP
+/// API. A 404 shows that a request was allowed, because the key is missing by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn requirepass_protects_both_protocols_and_gives_no_rights() {
     let cluster = Cluster::single_with(|config| config.requirepass = Some(Secret::new("pw"))).await;
@@ -104,6 +106,8 @@ async fn user_cannot_grant_or_alter_more_than_it_holds() {
     for rules in ["ops on >x admin db=1", "wide on >x ~* +@all", "other on >x ~* +@all db=2"] {
         assert_eq!(root.call(&format!("ACL SETUSER {rules}")).await, "+OK");
     }
+
+    // The tenant may run every command, but only in database 1, and lacks the `admin` right.
     let mut tenant = secured.redis(&secured.token("tenant", &["(~* +@all db=1)"]).await.1).await;
     assert_eq!(tenant.call("ACL SETUSER helper on >x ~* +@all db=1").await, "+OK");
     for refused in [
@@ -126,6 +130,8 @@ async fn user_cannot_grant_or_alter_more_than_it_holds() {
         assert!(tenant.call(refused).await.starts_with("-NOPERM "), "{refused}");
     }
     let list = tenant.call("ACL LIST").await;
+
+    // The password hash (`#…`) is shown for `helper`, which the tenant may change, but not for `ops`.
     assert!(list.contains("user helper on #") && list.contains("user ops on resetchannels"), "{list}");
     let (_, ops) = secured.token("limited-admin", &["admin db=1"]).await;
     for (rules, expected) in [("~* +@all db=1", 201), ("~* +@all", 403), ("metrics db=1", 403)] {
@@ -144,6 +150,8 @@ async fn guessing_locks_out_passwords_but_not_tokens() {
     for _ in 0..5 * AUTH_FAILURES_MAX {
         assert!(redis.call("AUTH outdated").await.starts_with("-WRONGPASS "), "a repetition is no guess");
     }
+
+    // Send different passwords until the address is locked out.
     let mut guesses = 1;
     while redis.call(&format!("AUTH guess-{guesses}")).await.starts_with("-WRONGPASS ") {
         guesses += 1;
@@ -175,6 +183,9 @@ async fn keys_that_a_key_specification_misses_are_checked_too() {
     let mut redis =
         secured.redis(&secured.token("app", &["~k* +geoadd +georadius +sort +rpush"]).await.1).await;
     redis.call("GEOADD k 1 1 a").await;
+
+    // The key specification, which locates the keys for the ACL check, finds the first `STORE`. The command
+    // writes to the last one.
     assert!(redis.call("GEORADIUS k 1 1 1 km STORE k2 STORE z").await.starts_with("-NOPERM "));
     // The commands that `SORT` executes internally need no ACL rules of their own.
     redis.call("RPUSH k3 2 1").await;
@@ -186,6 +197,8 @@ async fn keys_that_a_key_specification_misses_are_checked_too() {
 async fn http_needs_the_equivalent_command() {
     let secured = AuthCluster::single().await;
     let (_, token) = secured.token("app", &["~* +@all -del -scan"]).await;
+
+    // The last column says whether the request is forbidden.
     for (method, path, body, expected) in [
         ("PUT", KEY, r#"{"value":1}"#, false),
         ("DELETE", KEY, "", true),
@@ -212,6 +225,9 @@ async fn permissions_follow_what_a_command_really_does() {
     for command in ["XADD x:s 1-1 secret 1", "XGROUP CREATE x:s g 0"] {
         assert!(!root.call(command).await.starts_with('-'), "{command}");
     }
+
+    // The consumer is named `STREAMS`, so a search for that keyword takes `STREAMS` for the key, which the
+    // rule `~S*` allows. The real key is `x:s`, which this user may not read.
     let (_, writer) = secured.token("writer", &["~S* ~> %W~x:* +@all"]).await;
     let mut redis = secured.redis(&writer).await;
     let disguised = "XREADGROUP NOACK GROUP g STREAMS STREAMS x:s >";
@@ -223,6 +239,8 @@ async fn permissions_follow_what_a_command_really_does() {
 
     let (_, careful) = secured.token("careful", &["~* +@all -@dangerous"]).await;
     let mut redis = secured.redis(&careful).await;
+
+    // An empty prefix invalidates every key, so it counts as dangerous.
     assert!(redis.call_args(&["CACHE.INVALIDATE", "PREFIX", ""]).await.starts_with("-NOPERM "));
     assert_eq!(secured.call(Some(&careful), "POST", "/v1/invalidate", r#"{"prefix":""}"#).await.status, 403);
     assert_eq!(redis.call("CACHE.INVALIDATE PREFIX user:").await, "+OK");
@@ -256,6 +274,8 @@ async fn saved_file_with_a_named_namespace_starts_a_node() {
         assert_eq!(redis.call(command).await, "+OK", "{command}");
     }
     cluster.stop().await;
+
+    // This is a new cluster, which has the user from the file but no namespace `sessions`.
     let cluster = Cluster::single_with(with_file).await;
     assert!(sign_in(cluster.servers[0].resp, "app x").await.call("GET a").await.starts_with("-NOPERM "));
     cluster.stop().await;
@@ -266,6 +286,8 @@ async fn refused_config_set_keeps_the_password() {
     let cluster = Cluster::single_with(|config| config.host.memory_bytes = Some(5 << 30)).await;
     let addr = cluster.servers[0].resp;
     let mut redis = Redis::connect(addr).await;
+
+    // The host has only 5 GiB, so `maxmemory` is refused, and the password must not be set either.
     let refusal = redis.call("CONFIG SET requirepass new maxmemory 6gb").await;
     assert!(refusal.starts_with("-ERR CONFIG SET failed"), "{refusal}");
     assert_eq!(Redis::connect(addr).await.call("PING").await, "+PONG");

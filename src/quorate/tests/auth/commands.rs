@@ -251,6 +251,8 @@ fn rules(permission: Permission, name: &str) -> (&'static str, Vec<String>) {
     let needs_read = !WITHOUT_READ.split(' ').any(|other| other == name);
     let wrong =
         wrong.iter().filter(|rules| needs_read || !rules.starts_with("%W")).map(|rules| (*rules).to_owned());
+
+    // The last set of rules allows everything except the command itself.
     (right, wrong.chain([format!("~* &* +@all -{name} admin")]).collect())
 }
 

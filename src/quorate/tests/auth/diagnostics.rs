@@ -43,6 +43,8 @@ async fn next_command(monitor: &mut Redis) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn monitor_shows_commands_without_secrets_or_unreadable_data() {
     let secured = AuthCluster::single().await;
+
+    // This user has no key pattern, so it may read no key.
     let (_, token) = secured.token("ops", &["admin +@all"]).await;
     let mut client = secured.redis(AuthCluster::root()).await;
     let mut root = secured.redis(AuthCluster::root()).await;
@@ -60,6 +62,8 @@ async fn monitor_shows_commands_without_secrets_or_unreadable_data() {
     ] {
         client.call(command).await;
     }
+
+    // The misspelt `AUTH`, `CONFIG SET` and `ACL SETUSER` are not shown at all.
     for expected in [r#""SET" "k" "v""#, r#""GET" "k""#, r#""AUTH" "(redacted)""#] {
         assert_eq!(next_command(&mut root).await, expected);
     }

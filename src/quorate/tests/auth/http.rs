@@ -132,6 +132,8 @@ async fn invalid_token_requests_are_rejected() {
     for body in ["", "{}", r#"{"name":"a"}"#, r#"{"name":"a","allow":["admin"],"secret":"x"}"#] {
         secured.as_root("POST", "/v1/tokens", body).await.not_applied(400, "bad-request");
     }
+
+    // The last request has too many rules: a user may have 1024, including its secret.
     let bad = [
         json!({"name": "a b", "allow": ["admin"]}),
         json!({"name": "a", "allow": ["admin nopass"]}),
@@ -171,6 +173,9 @@ async fn token_gains_no_access_when_a_namespace_is_deleted() {
     let secured = AuthCluster::single().await;
     secured.as_root("PATCH", "/v1/namespaces/jobs", r#"{"db":3}"#).await.json(200);
     secured.as_root("PATCH", "/v1/namespaces/pages", "{}").await.json(200);
+
+    // The token names `jobs`, which is database 3, and `pages`, which is database 1024. Database 3 would
+    // stay usable after a deletion, so that is refused. A new `pages` gets another number.
     let (_, token) = secured.token("app", &["%R~* +get db=jobs,pages,1024"]).await;
     secured.as_root("DELETE", "/v1/namespaces/jobs", "").await.not_applied(409, "conflict");
     secured.as_root("DELETE", "/v1/namespaces/pages", "").await.json(200);

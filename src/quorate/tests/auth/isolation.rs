@@ -27,6 +27,8 @@ async fn command_table(secured: &AuthCluster) -> Vec<(String, Vec<String>)> {
         }
         let mut args: Vec<String> = name.split('|').map(str::to_owned).collect();
         let info = root.call(&format!("COMMAND INFO {name}")).await;
+
+        // The arity is the first integer of the reply. It is negative if it is a minimum.
         let arity = info.split(", :").nth(1).and_then(|rest| rest.split(',').next()?.parse::<i32>().ok());
         args.resize(arity.expect(name).unsigned_abs() as usize, "1".to_owned());
         table.push(((*name).to_owned(), args));
@@ -148,6 +150,9 @@ async fn keyspace_events_need_read_permission_and_cannot_be_forged() {
         received.is_finished().then_some(())
     };
     eventually("events are sent", is_sent).await;
+
+    // Only the last write is to a key that the subscribers may read. The hash tag `{k}` puts all keys into
+    // one group, so an event of an earlier write would arrive first.
     for command in ["SELECT 1", "SET {k}own 1", "SELECT 0", "SET {k}secret 1", "SET {k}own 1"] {
         assert_eq!(root.call(command).await, "+OK");
     }
@@ -169,6 +174,9 @@ async fn invalidations_need_read_permission() {
         assert_eq!(redis.call(&format!("CLIENT TRACKING ON{mode}")).await, "+OK");
         assert!(redis.call("GET {k}secret").await.starts_with("-NOPERM "));
         redis.call("MGET {k}own1 {k}own2").await;
+
+        // The client may read only the key of the last write, so its invalidation must be the first
+        // message.
         for command in
             ["SET {k}secret 1", "SELECT 1", "SET {k}own1 1", "FLUSHDB", "SELECT 0", "SET {k}own2 1"]
         {
@@ -190,6 +198,9 @@ async fn subscriptions_end_with_their_token() {
     let (_, rotated) = secured.token("new", &["&a +@all -@admin"]).await;
     let (_, nothing) = secured.token("nothing", &["metrics"]).await;
     let mut subscribers = Vec::new();
+
+    // Each connection subscribes with the old token, and then authenticates again. Only the last one
+    // changes to a token that will still exist and allows the channel.
     for next in [&token, &nothing, &rotated] {
         let mut redis = secured.redis(&token).await;
         redis.call("HELLO 3").await;
@@ -216,6 +227,8 @@ async fn key_names_and_counts_need_read_permission_for_the_namespace() {
     {
         let mut redis = Redis::connect(secured.cluster.servers[0].resp_cluster).await;
         redis.call(&format!("AUTH {}", secured.token(name, &[rule]).await.1)).await;
+
+        // The key `a` is in slot 15495.
         for command in ["CLUSTER GETKEYSINSLOT 15495 9", "CLUSTER COUNTKEYSINSLOT 15495"] {
             assert_eq!(!redis.call(command).await.starts_with("-NOPERM "), is_allowed, "{rule}: {command}");
         }

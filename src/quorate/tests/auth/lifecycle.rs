@@ -57,6 +57,7 @@ async fn tokens_survive_a_crash_with_and_without_a_snapshot() {
     node.call(Some(AuthProcess::ROOT), "DELETE", &format!("/v1/tokens/{gone}"), "").await.json(200);
     for snapshot in [false, true] {
         if snapshot {
+            // Group 0 is the meta group, which stores the tokens.
             node.call(Some(AuthProcess::ROOT), "POST", "/v1/cluster/groups/0/snapshot", "").await.json(200);
         }
         node.kill_and_start().await;

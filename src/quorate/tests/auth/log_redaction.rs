@@ -34,6 +34,8 @@ async fn nothing_secret_is_logged() {
     }
     let mut redis = Redis::connect(node.resp).await;
     redis.call(&format!("AUTH {GUESS}")).await;
+
+    // A misspelt `AUTH` is an unknown command that has the secret as its argument.
     redis.call(&format!("AHTU {token}")).await;
     assert_eq!(redis.call(&format!("AUTH {token}")).await, "+OK");
     for command in
@@ -47,6 +49,8 @@ async fn nothing_secret_is_logged() {
     let log = node.log();
     assert!(log.contains("\"DEBUG\"") && log.lines().count() > 1000, "the log must be verbose");
     let secret = secret_of(&token);
+
+    // This is how `Debug` prints a byte slice.
     let escaped = VALUE.bytes().map(|byte| byte.to_string()).collect::<Vec<_>>().join(", ");
     for (what, text) in [
         ("root token", AuthProcess::ROOT),

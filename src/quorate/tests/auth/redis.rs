@@ -67,6 +67,8 @@ async fn pipelined_commands_are_authorised_individually() {
 async fn unauthenticated_clients_have_small_request_limits() {
     let secured = AuthCluster::single().await;
     let (_, token) = secured.token("t", &["~* +@all -@admin"]).await;
+
+    // Before `AUTH`, a command may have 10 arguments of 16,384 bytes each.
     for large in ["*11\r\n", "*2\r\n$4\r\nECHO\r\n$16385\r\n"] {
         let mut redis = Redis::connect(secured.cluster.servers[0].resp).await;
         redis.send(large.as_bytes()).await;

@@ -67,6 +67,7 @@ async fn shutdown_finishes_the_writes_in_flight() {
     let dir = quorate_test_dir::tempdir().unwrap();
     let node = ready(builder(dir.path())).await;
 
+    // `biased` polls the writes first, so they are all in flight when the shutdown begins.
     let writes = join_all((0..50).map(|number| node.set(number.to_string(), "", Ttl::Never)));
     let (written, stopped) = tokio::join!(biased; writes, node.shutdown());
 
@@ -134,6 +135,8 @@ fn restarts_leak_nothing_and_leave_the_process_unchanged() {
 async fn restart_often() {
     const VALUES_MIB: usize = 8;
     let dir = quorate_test_dir::tempdir().unwrap();
+
+    // `SigCgt` lists the signals for which the process has a handler.
     let ([descriptors, threads, tasks], signals_before) = (usage(), status_line("SigCgt:"));
     let mut stopped_handles = Vec::new();
     let mut resident = Vec::new();
@@ -141,6 +144,7 @@ async fn restart_often() {
     for round in 0..8 {
         let node = ready(with_listeners(builder(dir.path()))).await;
         if round == 0 {
+            // Each value has 256 KiB of random bytes, which do not compress.
             for number in 0..4 * VALUES_MIB {
                 let noise = (0..32 << 10).flat_map(|_| quorate_runtime::random::bits64().to_le_bytes());
                 node.set(number.to_string(), noise.collect::<Vec<_>>(), Ttl::Never).await.unwrap();
@@ -149,6 +153,8 @@ async fn restart_often() {
         let _clients = use_features(&node).await;
 
         node.shutdown().await.unwrap();
+
+        // The application may keep the handle of a stopped node, and that must not retain its resources.
         stopped_handles.push(node);
         quorate_alloc::trim();
         resident.push(quorate_alloc::resident_bytes().unwrap() >> 20);
@@ -160,6 +166,8 @@ async fn restart_often() {
     // The remaining thread is rayon's global pool, which sled starts once.
     let is_released = async || (usage() == [descriptors, threads + 1, tasks]).then_some(());
     eventually("the descriptors, threads and tasks are released", is_released).await;
+
+    // If each of the last five restarts leaked the values, the growth would be `5 * VALUES_MIB`.
     assert!(resident[7] < resident[2] + 3 * VALUES_MIB as u64, "resident MiB: {resident:?}");
 
     assert_eq!(status_line("SigCgt:"), signals_before);

@@ -67,6 +67,9 @@ async fn bad_keys() {
             client.delete(&path).await.not_applied(400, "bad-key");
         }
     }
+
+    // This is base64 for 66,000 bytes, and a key may have 65,536. The other cases are invalid base64, and a
+    // key in both the path and the header.
     let long = "a2tr".repeat(22_000);
     for (path, key) in [("/v1/kv/$ns/", "?"), ("/v1/kv/$ns/", &long), ("/v1/kv/$ns/a", "YQ==")] {
         let header = [("X-Quorate-Key", key)];
@@ -136,6 +139,8 @@ async fn request_id_is_echoed_or_generated() {
     let kept = client.send("GET", PATH, &[("X-Request-Id", "trace-7")], "").await;
     assert_eq!(kept.problem(404, "miss")["request_id"], "trace-7");
     let odd = client.send("GET", PATH, &[("X-Request-Id", "<script>")], "").await;
+
+    // An id with unsafe characters is replaced by a generated one.
     assert_eq!(odd.header("x-request-id").len(), 16);
     assert_ne!(
         client.get("/livez").await.header("x-request-id"),

@@ -100,6 +100,8 @@ async fn a_bad_body_applies_nothing() {
     for body in bodies {
         client.post("/v1/batch", &body).await.not_applied(400, "bad-request");
     }
+
+    // A batch may have 1000 operations.
     let many = vec![set; 1001].join(",");
     client.post("/v1/batch", &format!(r#"{{"operations":[{many}]}}"#)).await.not_applied(413, "too-large");
     client.get("/v1/kv/default/a").await.problem(404, "miss");

@@ -12,6 +12,9 @@ async fn malformed_request_closes_only_its_connection() {
     let cluster = Cluster::single().await;
     let client = cluster.client(0);
     let long = format!("GET /{} HTTP/1.1\r\nHost: localhost\r\n\r\n", "x".repeat(200 << 10));
+
+    // The cases are binary noise, an unknown version, an invalid length, the start of a TLS handshake, and
+    // a head above the limit of 96 KiB.
     let bytes: [&[u8]; 5] = [
         b"\r\n\r\n\x00\x01\x02\x03\r\n\r\n",
         b"GET / HTTP/9.9\r\n\r\n",

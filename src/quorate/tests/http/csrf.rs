@@ -31,6 +31,8 @@ async fn cross_site_writes_are_rejected() {
             .await
             .not_applied(403, "forbidden");
         assert_eq!(client.send("GET", "/livez", &headers, "").await.status, 200);
+
+        // A read with `fill` takes a lease, so it counts as a write. `%66` is an encoded `f`.
         for query in ["fill=1s", "timeout=1s&%66ill=1s"] {
             client.send("GET", &format!("{PATH}?{query}"), &headers, "").await.problem(403, "forbidden");
         }

@@ -58,6 +58,8 @@ impl Example {
             ("/v1/redis/pipeline" | "/v1/redis/multi-exec", _) => json!([["DEL", "k"]]),
             _ => Value::Null,
         };
+
+        // These routes take the key from a header. `aw==` is `k` in base64.
         let headers = if pattern.ends_with('/') { vec![("X-Quorate-Key", "aw==")] } else { Vec::new() };
         Self { method, path, headers, body }
     }

@@ -63,6 +63,8 @@ async fn absent_key_is_negatively_cached() {
     client.put(path, &json!({ "value": 1, "ttl_ms": 20_000 }).to_string()).await.json(201);
     let fresh = client.get(fill).await;
     assert!(fresh.json(200)["value"] == 1 && !fresh.headers.contains_key("x-quorate-fill"));
+
+    // The key expires within the 30 seconds of `refresh`, so this reader gets the value and a fill lease.
     let due = client.get(&format!("{fill}&refresh=30s")).await;
     assert!(due.json(200)["value"] == 1 && due.headers.contains_key("x-quorate-fill"));
     for wrong in [r#"{"absent":true}"#, r#"{"absent":false}"#, r#"{"absent":true,"value":1,"ttl_ms":1}"#] {

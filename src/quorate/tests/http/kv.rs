@@ -97,6 +97,8 @@ async fn json_values_round_trip() {
         let text = std::str::from_utf8(&body.body).unwrap();
         assert!(text.contains(&format!("\"value\":{value},")), "{value} is not in {text}");
     }
+
+    // This nesting would overflow the stack of a recursive parser.
     let deep = format!("{}{}", "[".repeat(200_000), "]".repeat(200_000));
     client.put("/v1/kv/$ns/v", &format!("{{\"value\":{deep}}}")).await.json(200);
     assert!(std::str::from_utf8(&client.get("/v1/kv/$ns/v").await.body).unwrap().contains(&deep));

@@ -36,6 +36,8 @@ async fn value_size_limit_is_enforced() {
         .not_applied(413, "too-large");
     client.patch(JSON, r#"{"op":"append","value":"x"}"#).await.not_applied(413, "too-large");
     assert_eq!(client.get(JSON).await.header("etag"), before);
+
+    // The limit applies to the decoded value, although its JSON form is six times as long.
     let escaped = "\\u0001".repeat(VALUE_MAX);
     client.put(JSON, &format!("{{\"value\":\"{escaped}\"}}")).await.json(200);
     cluster.stop().await;
@@ -66,6 +68,7 @@ async fn expect_continue_is_rejected_before_the_body_is_sent() {
     cluster.stop().await;
 }
 
+/// The request announces five bytes and sends only two, so it times out with the outcome `not_applied`.
 #[tokio::test(flavor = "multi_thread")]
 async fn body_timeout_is_not_applied() {
     let cluster = small().await;

@@ -55,6 +55,8 @@ async fn invalid_lock_requests_are_rejected() {
     }
     client.delete(LOCK).await.not_applied(400, "bad-request");
     client.put("/v1/locks/none/a", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(404, "unknown-namespace");
+
+    // The lock `taken` is stored in the key `lock:taken`, which now has a value that is not a lock.
     client.put("/v1/kv/$ns/lock:taken", r#"{"value":1}"#).await.json(201);
     client.put("/v1/locks/$ns/taken", r#"{"owner":"a","ttl_ms":1}"#).await.not_applied(422, "invalid-value");
     for fence in ["", "a", "a=", "=1", "a=-1", "a=x", "%=1"] {

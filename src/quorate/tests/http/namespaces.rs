@@ -71,6 +71,8 @@ async fn patch_merges_and_put_replaces() {
     client.patch(path, r#"{"misspelt":null}"#).await.not_applied(400, "bad-request");
     client.patch(path, r#"{"eviction":"lfu","keys_max":0}"#).await.not_applied(422, "invalid-value");
     client.patch(path, r#"{"memory_max_bytes":4}"#).await.not_applied(422, "invalid-value");
+
+    // The default TTL would exceed the `ttl_max_ms` of 7.
     client.patch(path, r#"{"default_ttl_ms":8}"#).await.not_applied(422, "invalid-value");
     assert_eq!(get_namespace(client, "pages").await["settings"], merged);
     assert_eq!(client.put(path, r#"{"keys_max":1}"#).await.json(200)["settings"], json!({ "keys_max": 1 }));
@@ -121,6 +123,8 @@ async fn full_cluster_evicts_and_replicas_stay_identical() {
     fill(client, "default", 1_500, 10_000).await;
     let found = get_namespace(client, "default").await;
     let keys = found["keys"].as_u64().unwrap();
+
+    // About 800 of these values fit into 8 MiB.
     assert!((500..900).contains(&keys), "{found}");
     // Eviction follows the write that exceeds the limit, and the last batch is an eighth of the memory.
     eventually("the keys fit into the memory", async || {

@@ -112,6 +112,8 @@ async fn mixed_batch_fails_only_its_operations_for_the_lost_group() {
         };
         (0..1000).map(|number| format!("k{number}")).find(is_in_group).unwrap()
     });
+
+    // Kill nodes 3 and 1, so that only group 1 loses its quorum. Client 0 then belongs to node 2.
     cluster.servers.remove(2).kill();
     cluster.servers.remove(0).kill();
     let client = cluster.client(0);
@@ -152,6 +154,8 @@ async fn leader_that_loses_its_quorum_with_writes_in_flight_refuses_later_writes
     let find_leader = async || cluster.servers.iter().position(|server| server.node.storage().leads(1));
     let index = eventually("the group has a leader", find_leader).await;
     let leader = cluster.servers.swap_remove(index);
+
+    // This kills the two followers.
     drop(cluster);
     // The first few writes are accepted while the lease is still valid, until the limit on log entries in
     // flight is reached.

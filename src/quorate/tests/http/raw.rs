@@ -89,6 +89,8 @@ async fn bodies_that_contradict_their_type_are_refused() {
         let reply = client.send("PUT", PATH, &[("Content-Type", "application/json")], body).await;
         reply.not_applied(422, "invalid-value");
     }
+
+    // A content type may have 127 bytes.
     let long = format!("a/{}", "x".repeat(130));
     for media_type in ["nonsense", long.as_str()] {
         client.send("PUT", PATH, &[("Content-Type", media_type)], "x").await.not_applied(415, "media-type");

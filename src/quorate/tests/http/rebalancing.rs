@@ -52,6 +52,8 @@ async fn dry_run_and_invalid_factors_change_nothing() {
         (plan["next"][0]["kind"] == "remove-replica").then_some(())
     })
     .await;
+
+    // Test clusters start with rebalancing paused.
     let view = client.get(REBALANCE).await.json(200);
     assert_eq!((&view["paused"], &view["replication_factor"]), (&json!(true), &json!(3)));
     cluster.stop().await;
@@ -66,6 +68,8 @@ async fn slot_move_that_would_be_undone_is_refused_until_rebalancing_is_paused()
     client.put(REBALANCE, r#"{"paused":false}"#).await.json(200);
     let problem = client.post(slots, all_slots).await.not_applied(409, "conflict");
     assert_detail(&problem, "PUT /v1/cluster/rebalance");
+
+    // A single slot does not unbalance the groups, so the rebalancer would not move it back.
     client.post(slots, r#"{"first":0,"last":0,"to":2}"#).await.json(200);
 
     client.put(REBALANCE, r#"{"paused":true}"#).await.json(200);
@@ -132,6 +136,8 @@ async fn groups_are_merged_and_can_grow_again() {
     let client = cluster.client(0);
     client.post("/v1/cluster/merge", "").await.not_applied(409, "conflict");
     let added = async || client.get("/v1/cluster").await.json(200)["groups"][2]["id"].as_u64();
+
+    // The merge has removed groups 2 and 3, and their ids are not used again.
     assert_eq!(eventually("a group is added", added).await, 4);
     cluster.stop().await;
 }

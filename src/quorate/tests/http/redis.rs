@@ -110,6 +110,8 @@ async fn commands_that_need_a_connection_are_refused_with_an_alternative() {
     }
     let script = json!(["EVAL", "return redis.error_reply('BUSY try later')", 0]).to_string();
     assert_eq!(client.post("/v1/redis", &script).await.json(400), json!({"error": "BUSY try later"}));
+
+    // `WATCH`, `MULTI` and `BLPOP` are allowed if the same request completes the transaction.
     let closed = json!([["WATCH", "k"], ["MULTI"], set, ["BLPOP", "q", 3], ["EXEC"]]).to_string();
     assert_eq!(
         client.post("/v1/redis/pipeline", &closed).await.json(200)[4],

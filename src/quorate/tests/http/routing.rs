@@ -113,6 +113,9 @@ async fn large_batch_is_forwarded_up_to_the_response_size_limit() {
     const VALUE_BYTES: usize = 1 << 20;
     let cluster = Cluster::of(3).await;
     let body = json!({ "value": "x".repeat(VALUE_BYTES) }).to_string();
+
+    // A batch returns at most 64 MiB of values, so 66 keys exceed the limit. The hash tag `{big}` puts them
+    // into one group.
     for number in 0..66 {
         let path = format!("/v1/kv/default/%7Bbig%7D{number}");
         // After a leader change the outcome is unknown, but writing the same value again is harmless.

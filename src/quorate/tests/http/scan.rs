@@ -90,6 +90,9 @@ async fn scan_supports_prefixes_values_and_binary_keys() {
 async fn invalid_scan_queries_are_rejected() {
     let namespace = Namespace::new().await;
     let client = &namespace.client;
+
+    // A cursor is eight bytes in base64url. `AQ` has only the first, and `AQD_______8` is well formed but
+    // has a position beyond the last slot.
     let bad = [
         "limit=0",
         "limit=1001",

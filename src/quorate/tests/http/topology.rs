@@ -14,6 +14,8 @@ async fn topology_has_the_addresses_slots_and_leaders_of_the_cluster() {
     let agrees = async || {
         let admin_view = client.get("/v1/cluster").await.json(200);
         let topology = client.get("/v1/topology").await.json(200);
+
+        // Only the admin view begins with the meta group, so both indexes refer to data group 1.
         let is_same = topology["groups"][0]["leader"] == admin_view["groups"][1]["leader"];
         is_same.then_some((admin_view, topology))
     };

@@ -26,6 +26,8 @@ async fn invalid_ttls_are_rejected_and_change_nothing() {
     let namespace = Namespace::new().await;
     let client = &namespace.client;
     let before = client.put(PATH, r#"{"value":"kept"}"#).await.json(201)["version"].clone();
+
+    // The longest TTL is 36,500 days, which is 3,153,600,000,000 ms.
     for ttl in ["0", "-1", "1.5", "3153600000001", "99999999999999999999999", "\"30s\"", "true"] {
         let body = format!("{{\"value\":1,\"ttl_ms\":{ttl}}}");
         client.put(PATH, &body).await.not_applied(422, "invalid-value");

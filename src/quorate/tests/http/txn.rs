@@ -107,6 +107,8 @@ async fn invalid_transaction_is_rejected_as_a_whole() {
     for body in bad {
         run(client, body).await.not_applied(400, "bad-request");
     }
+
+    // A transaction may have 1000 operations.
     let many = vec![json!({"op": "get", "key": "a"}); 1001];
     run(client, json!({ "then": many })).await.not_applied(413, "too-large");
     client.get("/v1/kv/default/a").await.problem(404, "miss");
@@ -185,6 +187,9 @@ async fn no_fenced_transaction_commits_after_the_release_of_its_lock() {
                 has_written.notify_one();
             }
         };
+
+        // One transaction releases the lock by deleting its key, and reads the counter. Every commit of a
+        // writer must already be included in that value.
         let release = async {
             has_written.notified().await;
             let operations = json!([{"op": "delete", "key": "lock:job"}, {"op": "get", "key": "a"}]);

@@ -60,6 +60,8 @@ async fn concurrent_copies_write_each_key_once_and_in_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn write_waits_until_the_earlier_write_to_its_key_has_a_record() {
     let Namespace { name: ns, client, .. } = &Namespace::new().await;
+
+    // The hash tag in `{k}other` puts that key into the slot of `k`.
     client.put("/v1/kv/$ns/%7Bk%7Dother", r#"{"value":1}"#).await.json(201);
     super::limits::fill_quota(client).await;
     let request = batch(

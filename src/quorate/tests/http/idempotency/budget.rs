@@ -18,6 +18,7 @@ async fn fill_budget(client: &Client, kept_ms: u64) -> HttpResponse {
     Keyed::increment("next", "n").unstored(client).await
 }
 
+/// A part of the budget is reserved for deletes, and for renewals and releases of locks.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_budget_refuses_only_new_requests_that_have_no_reserve() {
     let cluster = cluster_with_budget(1, 16 << 10).await;
@@ -65,6 +66,7 @@ async fn full_budget_accepts_a_request_after_the_time_in_retry_after() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn result_that_is_too_large_to_store_is_still_executed_only_once() {
+    // A record may take a quarter of its group's 32 KiB, so a result with this value is too large.
     let cluster = cluster_with_budget(3, 96 << 10).await;
     let client = cluster.client(0);
     let value = "x".repeat(64 << 10);
@@ -95,6 +97,8 @@ async fn result_that_is_too_large_to_store_is_still_executed_only_once() {
 async fn default_budget_takes_100_000_records_of_one_token_in_one_group() {
     let secured = AuthCluster::single().await;
     let (_, token) = secured.token("app", &["~* +@all -@admin"]).await;
+
+    // Merge all data groups into one.
     secured.as_root("POST", "/v1/cluster/merge?wait=60s", "").await.json(200);
     let increment = json!({"op": "incr", "key": "rate:ann", "init": 0, "ttl_ms": 60_000});
     let body = json!({ "operations": vec![increment; 1_000] });

@@ -56,6 +56,8 @@ async fn misuse_of_the_header_is_refused_and_not_stored() {
 
     let other = Keyed::new("a", "PATCH", "/v1/kv/$ns/hits", r#"{"op":"incr","by":2}"#);
     other.unstored(client).await.not_applied(422, "invalid-value");
+
+    // An idempotency key may have 255 bytes.
     Keyed::increment(&"x".repeat(256), "hits").unstored(client).await.not_applied(400, "bad-request");
     let redis = Keyed::new("b", "POST", "/v1/redis", r#"["INCR","hits"]"#);
     redis.send(client).await.not_applied(400, "bad-request");
@@ -100,6 +102,8 @@ async fn records_outlive_flushdb_and_invalidations_but_not_flushall() {
     }
 
     assert_eq!(redis.call("FLUSHALL").await, "+OK");
+
+    // This repeats the last request of the loop. Its record is gone, so it is executed again.
     Keyed::increment("FLUSHDB", "n").stored(client).await.json(200);
     assert_eq!(entry(client, "n").await["value"], 1);
     cluster.stop().await;

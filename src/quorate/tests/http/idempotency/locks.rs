@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::{Keyed, assert_missing, content, entry};
 use crate::support::{Client, Namespace};
 
+/// The lock named `{a}`, whose hash tag puts it into the slot of the key `a`.
 const LOCK: &str = "/v1/locks/$ns/%7Ba%7D";
 /// With three groups, only the first of these keys is in the group of the lock.
 const KEYS: [&str; 2] = ["a", "b"];
@@ -53,6 +54,8 @@ async fn fenced_write_is_replayed_after_the_lock_is_lost() {
     for (write, first) in &applied {
         write.assert_replays(client, first).await;
     }
+
+    // Three of the writes increment each key.
     for key in KEYS {
         assert_eq!(entry(client, key).await["value"], 3);
     }

@@ -27,6 +27,7 @@ struct Keyed {
 }
 
 impl Keyed {
+    /// Creates a request whose idempotency key is `name`.
     fn new(name: &str, method: &'static str, path: &str, body: impl ToString) -> Self {
         let headers = vec![("Idempotency-Key", name.to_owned())];
         Self { method, path: path.to_owned(), headers, body: body.to_string() }
@@ -70,6 +71,8 @@ impl Keyed {
     }
 }
 
+/// Returns whether the server has stored this result in an idempotency record, from which it replays it to
+/// later copies of the request.
 fn is_stored(response: &HttpResponse) -> bool {
     response.header("x-quorate-stored").parse().unwrap()
 }

@@ -118,6 +118,9 @@ async fn transactions_are_replayed_after_their_slots_have_moved() {
         }
         placements.insert([group_of(client, &keys[0]).await, group_of(client, &keys[1]).await]);
     }
+
+    // At least one transaction now spans both groups, with its first key and thus its record in the new
+    // one.
     assert!(placements.iter().any(|[from, to]| from != to && from != "1"), "{placements:?}");
     cluster.stop().await;
 }

@@ -43,6 +43,8 @@ async fn time_that_is_malformed_past_or_too_far_ahead_is_refused() {
     for malformed in ["", "soon", "-1", "+1", "1.5", "18446744073709551616"] {
         send(malformed.to_owned()).await.not_applied(400, "bad-request");
     }
+
+    // The time may be at most 600,000 ms ahead.
     for ahead_ms in [now_ms + 900_000, u64::MAX] {
         send(ahead_ms.to_string()).await.not_applied(422, "invalid-value");
     }
