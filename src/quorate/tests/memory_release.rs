@@ -16,8 +16,7 @@ async fn flushall_returns_memory_to_the_os() {
     let mut redis = Redis::connect(server.resp).await;
     let value = "x".repeat(10_000);
 
-    // The baseline is the resident size after the first pipeline, which includes the buffers that writes
-    // need.
+    // The baseline is the resident size after the first pipeline, not that of the empty node.
     let mut fresh = 0;
     for round in 0..ROUNDS {
         let sets = (0..WRITES).flat_map(|number| request(&format!("SET {round}:{number} {value}")));
