@@ -19,6 +19,8 @@ fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
 fn predicted_disk_full_rejects_before_writing() {
     let (backend, faulty, store) = memory();
     write_current(&store, 1, 10, &[b"old"]);
+
+    // With `true`, the disk reports its free space, so the store can predict that the write would fail.
     faulty.set_capacity(Some(1 << 16), true);
     let error = try_write(&store, 1, 20, &[&noise(SNAPSHOT_CHUNK_BYTES)]).unwrap_err();
     assert!(error.is_retryable(), "{error}");
@@ -31,7 +33,9 @@ fn predicted_disk_full_rejects_before_writing() {
     assert_eq!(chunks(&current(&backend.crashed().open(), 1)), [b"new"]);
 }
 
-/// A leader offers its snapshot again and again.
+/// A leader offers its snapshot again and again. The store disables itself once it has abandoned
+/// `SNAPSHOT_ABANDONED_MAX` databases after failed flushes, so it must refuse these attempts before it
+/// flushes.
 #[test]
 fn repeated_attempts_on_a_full_disk_do_not_disable_the_store() {
     let (_backend, faulty, store) = memory();
@@ -52,6 +56,8 @@ fn repeated_attempts_on_a_full_disk_do_not_disable_the_store() {
     write_current(&store, 1, 20, &[b"new"]);
 }
 
+/// The disk does not report that it is full, so the store learns it from a failed flush. `Before` fails the
+/// flush before its writes are durable, and `After` fails it although they are.
 #[test]
 fn observed_disk_full_loses_only_the_current_write() {
     for kind in [StorageFull, QuotaExceeded] {
@@ -133,6 +139,8 @@ fn a_failed_sync_is_never_tried_again() {
     }
 }
 
+/// Each failed flush makes the store abandon a sled database, whose cache stays in memory. The store halves
+/// the cache of the next databases, and stops writing after `SNAPSHOT_ABANDONED_MAX` failures.
 #[test]
 fn persistently_full_disk_disables_writes_before_exhausting_memory() {
     let (backend, faulty, store) = memory();
@@ -160,6 +168,8 @@ fn space_is_probed_after_an_unpredicted_disk_full() {
     let (_backend, faulty, store) = memory();
     faulty.fail_flush(0, Before(QuotaExceeded));
     assert!(try_write(&store, 1, 10, &[b"x"]).is_err());
+
+    // With `false`, the disk hides its free space, so only a trial allocation shows that it is still full.
     faulty.set_capacity(Some(1 << 20), false);
     for _ in 0..2 * SNAPSHOT_ABANDONED_MAX {
         let error = try_write(&store, 1, 10, &[&noise(SNAPSHOT_CHUNK_BYTES)]).unwrap_err();
@@ -177,6 +187,8 @@ fn space_probe_works_on_a_real_disk() {
     snapshot_dir.probe_space(1 << 20).unwrap();
     let error = snapshot_dir.probe_space(1 << 60).unwrap_err();
     assert!(crate::error::is_full(&error) || error.kind() == io::ErrorKind::FileTooLarge, "{error}");
+
+    // The probe allocates its space in the file `TRIAL`, which must not remain.
     assert!(!dir.path().join("TRIAL").exists());
 }
 

@@ -44,6 +44,8 @@ fn corruption_is_detected_on_read() {
     assert!(!disk.corrupt(0), "nothing is stored");
     let store = SnapshotStore::open_simulated(&disk).unwrap();
     write_current(&store, 1, 10, &[b"ten"]);
+
+    // Corrupt every stored value. `nth` wraps around, and each value is counted only once.
     let corrupt = (0..100).filter(|&nth| disk.corrupt(nth)).count();
     assert!(corrupt > 1, "both the chunk and its record are corrupted");
     assert!(current(&store, 1).read_chunk(0).unwrap_err().is_corruption());

@@ -12,6 +12,8 @@ fn stored_as(chunk: &[u8], kept: impl Fn(u32) -> bool) -> StoredSnapshot {
     let database = snapshot.database.as_ref().unwrap().number();
     let sealed = snapshot.read_raw(0).unwrap();
     let durable = &mut faulty.0.lock().durable;
+
+    // Keep only the records that say which snapshot is current, and then put the selected pieces back.
     durable.retain(|(_, key), _| key.starts_with(frame::CHANGES));
     for (piece, bytes) in (0..).zip(sealed.chunks(SNAPSHOT_PIECE_BYTES)).filter(|(piece, _)| kept(*piece)) {
         durable.insert((database, frame::piece_key(snapshot.id(), 0, piece)), sealed.slice_ref(bytes));
@@ -24,6 +26,8 @@ fn chunk_of_frame(frame_bytes: usize) -> Vec<u8> {
     let id = SnapshotId { group: 1, sequence: 1 };
     let all = noise(frame_bytes);
     let sealed_bytes = |len: usize| frame::StoreFrame::compress(id, 0, &all[..len]).encode().len();
+
+    // Begin the search at the frame's size minus the overhead of a frame.
     let near = 2 * frame_bytes - sealed_bytes(frame_bytes);
     all[..(near..frame_bytes).find(|len| sealed_bytes(*len) == frame_bytes).unwrap()].to_vec()
 }

@@ -84,6 +84,7 @@ fn meta_at(index: u64) -> SnapshotMetadata {
     SnapshotMetadata { last, extra: Bytes::from_static(b"members") }
 }
 
+/// Writes a snapshot of `group` up to the log index `index`, without making it current.
 fn write(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) -> StoredSnapshot {
     try_write(store, group, index, chunks).unwrap()
 }
@@ -94,6 +95,7 @@ fn try_write(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]
     writer.finish(meta_at(index))
 }
 
+/// Like `write`, but also commits the snapshot, which makes it the group's current one.
 fn write_current(store: &SnapshotStore, group: GroupId, index: u64, chunks: &[&[u8]]) -> StoredSnapshot {
     let snapshot = write(store, group, index, chunks);
     assert!(store.commit(&snapshot).unwrap());

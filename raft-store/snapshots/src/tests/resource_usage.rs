@@ -41,6 +41,7 @@ fn disk_usage_stays_bounded_across_many_snapshots() {
     let chunk = noise(SNAPSHOT_CHUNK_BYTES);
     let mut largest = 0;
     for round in 1..=rounds {
+        // Four chunks are about 1 MiB, so the snapshots vary between about 5/8 of `mib` and all of it.
         let count = (4 * mib - round % 4 * mib / 2) as usize;
         let snapshot = write_current(&store, 1, round, &vec![chunk.as_slice(); count]);
         largest = largest.max(snapshot.bytes());
