@@ -57,6 +57,8 @@ mod tests {
             (random.next_u32(), random.next_u64(), bytes)
         };
         assert_ne!(sample().1, sample().1);
+
+        // While this guard lives, the thread is in a simulation whose random number is always the same.
         let _world = enter(Rc::new(Fixed(0x0102_0304_0506_0708)));
         assert_eq!(sample(), (0x0102_0304, 0x0102_0304_0506_0708, [8, 7, 6]));
     }

@@ -1,8 +1,12 @@
-//! Addresses of a command or a key that stops every replica, and the skipping of such a command.
+//! Addresses of a command or a key that stops every replica, and the skipping of such a command. The node's
+//! error message prints the address, and an operator passes it to `quorate repair`.
 //!
 //! All replicas apply the same log, so a command that panics stops them all, and does so again at each
-//! restart. The error message prints the address, and an operator passes it to `quorate repair`. A skipped
-//! command is replaced with a no-op whenever its log entry is read.
+//! restart. After `--skip-command`, the command is replaced with a no-op whenever its log entry is read.
+//!
+//! A bug can likewise give a key an invalid value on all replicas. A snapshot that contains this value does
+//! not load, so no replica can start from it. After `--remove-key`, the snapshot loads despite that key, and
+//! the next leader deletes the key, unless a later command has given it a valid value.
 
 use std::str::FromStr;
 use std::{fmt, io};
@@ -89,7 +93,8 @@ impl CommandAddress {
         Self { group, term: entry.leader_id.term, index: entry.index, position }
     }
 
-    /// Returns the command if a closed replica may skip it, or `None` if its log does not have the entry.
+    /// Checks whether this replica, which must not be running, may skip the command. Returns the command if
+    /// so, or `None` if the replica's log does not have the entry.
     ///
     /// # Errors
     /// If the command must not be skipped.
@@ -210,7 +215,8 @@ mod tests {
         Command::Delete(Delete { key: Key::new(0, name).unwrap(), condition: Condition::None })
     }
 
-    /// Returns the commands of entry 2:7 after the one at `address` was skipped twice.
+    /// Returns the commands of the entry with term 2 and index 7, after the command at `address` was
+    /// skipped twice. An address is `GROUP:TERM:INDEX:POSITION`.
     fn skipped(address: &str, commands: &[Command]) -> Vec<Command> {
         let log_id = LogId { leader_id: LeaderId::new(2, 1), index: 7 };
         let mut packer = quorate_state::command::BatchBuilder::new();
@@ -247,6 +253,8 @@ mod tests {
         ] {
             assert_eq!(skipped("1:2:7:0", std::slice::from_ref(&command)), [command]);
         }
+
+        // Group 0 is the meta group, whose keys are the cluster's metadata.
         assert_eq!(skipped("0:2:7:0", &[delete(b"cluster")]), [delete(b"cluster")]);
     }
 

@@ -1,3 +1,8 @@
+//! Power-loss tests of the log and the snapshot store together. A *plan* is a list of steps, such as
+//! appending entries or installing a snapshot. Each plan is run once for every disk operation that it
+//! causes, with a power loss at that operation. The restarted node is then checked against a model of each
+//! replica.
+
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -54,6 +59,8 @@ impl Case {
         let mut machine = Machine::default().with_power(Power::cut_at(cut));
         let mut model = self.empty_models();
         let mut steps = self.plan.as_slice();
+
+        // Restart and continue with the remaining steps, until a run ends without a power loss.
         for crashes in 1.. {
             let outcome = self.run_until_crash(&machine, model, &mut steps).await;
             model = outcome.model;

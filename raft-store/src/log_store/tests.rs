@@ -206,6 +206,8 @@ async fn groups_do_not_see_one_another() {
 async fn long_stream_is_batched_and_complete() {
     let dir = quorate_test_dir::tempdir().unwrap();
     let mut log = GroupLog::new(&open(&dir), 1);
+
+    // At about 38 bytes for each blank entry, the log is four read batches long.
     let count = 4 * READ_BYTES_MAX / 38;
     log.append((0..count).map(blank), IOFlushed::noop()).await.unwrap();
     assert!(log.limited_get_log_entries(0, count).await.unwrap().len() < count as usize / 3);

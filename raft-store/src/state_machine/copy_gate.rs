@@ -91,6 +91,7 @@ mod tests {
 
     #[test]
     fn entry_waits_only_for_a_reader_and_if_its_copies_do_not_fit() {
+        // 1 MiB of the heap is free. A command is assumed to copy 8 KiB, so 128 commands just fit.
         let gate = Arc::new(CopyGate { heap_bytes: || 99 << 20, ..CopyGate::new(100 << 20, u64::MAX) });
         assert!(!gate.is_closed(4096));
         let reader = gate.reader();
@@ -101,6 +102,8 @@ mod tests {
 
     #[test]
     fn gaps_in_the_heap_leave_less_for_the_copies() {
+        // The heap and its gaps take 119 of the 120 MiB that may be resident, which leaves room for 128
+        // commands.
         let limits = CopyGate::new(100 << 20, 120 << 20);
         let gate = Arc::new(CopyGate { heap_bytes: || 69 << 20, gap_bytes: || 50 << 20, ..limits });
         let _reader = gate.reader();

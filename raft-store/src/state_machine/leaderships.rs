@@ -59,6 +59,7 @@ mod tests {
 
     #[test]
     fn first_entries_of_the_latest_leaders_are_kept() {
+        // Each term has two entries, so the even indexes are the first entries of their leaders.
         let id = |index: u64| LogId { leader_id: LeaderId { term: index / 2, node_id: 1 }, index };
         let mut leaderships = Leaderships::default();
         let mut encoded = Vec::new();

@@ -51,6 +51,8 @@ async fn a_snapshot_that_would_not_load_never_becomes_current() {
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
     let valid = build(&mut machine).await;
+
+    // No command of a client stores an empty set, and a snapshot that contains one fails validation.
     let content = Content::Collection(quorate_state::collection::CollectionKind::Set.empty());
     let expiry = Expiry::Never;
     let condition = Condition::None;
@@ -62,6 +64,8 @@ async fn a_snapshot_that_would_not_load_never_becomes_current() {
     assert_eq!(current(&mut machine).await.meta, valid.meta);
     let rejected = machine.rejected_snapshots().borrow().clone();
     assert!(matches!(rejected, Some(InvalidSnapshot::Value { key: named, .. }) if named == key(3)));
+
+    // This entry overwrites the invalid key.
     apply(&mut machine, [set(3)]).await.unwrap();
     assert_eq!(build(&mut machine).await.meta.last_log_id, Some(log_id(3)));
 }

@@ -31,6 +31,9 @@ async fn persistently_full_disk_never_stops_the_group() {
     let mut machine = machine(&store);
     apply(&mut machine, [set(1)]).await.unwrap();
     let built = build(&mut machine).await;
+
+    // Two failures for each index are more than the `SNAPSHOT_ABANDONED_MAX` after which the store stops
+    // writing.
     for index in 2..SNAPSHOT_ABANDONED_MAX.into() {
         apply(&mut machine, [set(index)]).await.unwrap();
         for _ in 0..2 {

@@ -205,6 +205,8 @@ async fn a_committed_entry_that_does_not_decode_stops_the_group() {
     let Payload::Normal(packed) = set(1).payload else { unreachable!() };
     let mut bytes = packed.as_bytes().to_vec();
     let end = bytes.len();
+
+    // Destroy the end of the commands. The batch's header stays valid, so the error appears only on apply.
     bytes[end - 30..].fill(0xff);
     let payload = Payload::Normal(CommandBatch::from_bytes(bytes.into()).unwrap());
     let error = apply(&mut machine, [RaftEntry { log_id: log_id(1), payload }, set(2)]).await.unwrap_err();
@@ -240,6 +242,8 @@ async fn observer_sees_applied_entries_with_group_time() {
     let mut other = GroupStateMachine::new(META_GROUP, store.clone(), observer.clone());
     other.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
     assert_eq!(*other.applied().borrow(), Some(log_id(3)));
+
+    // The map has version 4, because each of the two `set` entries writes two keys.
     assert_eq!(*observer.0.lock(), [("restored", 4, 3000), ("applied", 3, 3000)]);
 }
 

@@ -14,6 +14,8 @@ async fn a_received_snapshot_lost_before_its_install_is_written_again() {
     apply(&mut other, [blank(1)]).await.unwrap();
     let received = to_group_snapshot(receive_snapshot(&mut leader, &own).await).unwrap();
     follower.begin_live_install(&received.snapshot).unwrap().unwrap().finish().unwrap();
+
+    // The other group's failed flush also fails the database that has the received, uncommitted snapshot.
     own.fail_next_flush(io::ErrorKind::StorageFull);
     other.builder(false).build_snapshot().await.unwrap();
     follower.install_snapshot(&received.meta, received.snapshot).await.unwrap();
