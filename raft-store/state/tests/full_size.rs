@@ -44,6 +44,8 @@ fn value(rng: &mut SplitMix) -> Bytes {
     vec![rng.below(256) as u8; len as usize].into()
 }
 
+/// Returns a random command. Out of 20 commands, `sets` are sets and `16 - sets` are deletes, so `sets`
+/// decides whether the map grows or shrinks.
 fn command(rng: &mut SplitMix, sets: u64) -> Command {
     let key = key(rng.below(KEYS));
     let condition = Condition::None;

@@ -22,6 +22,8 @@ fn run(collection: &mut Collection, line: &str) {
     let command = CollectionCommand::find(name.as_bytes()).unwrap();
     let mut arguments: Vec<Bytes> = arguments.split(' ').map(|word| word.to_owned().into()).collect();
     if command.implicit_argument.is_some() {
+        // This stands for the time or random seed that a node appends. Stream IDs therefore begin with
+        // `7-`.
         arguments.push(Bytes::copy_from_slice(&7_u64.to_le_bytes()));
     }
     let _ = CollectionCall { command, arguments }.execute(collection, &mut ReplyBudget::default());
@@ -129,6 +131,8 @@ proptest! {
         for (chunk, byte, action) in damage {
             let mut chunks = chunks.clone();
             let at = chunk.index(chunks.len());
+
+            // Actions 0 to 7 flip that bit of a byte. The others remove, repeat or reorder a chunk.
             match action {
                 8 => drop(chunks.remove(at)),
                 9 => chunks.insert(at, chunks[at].clone()),

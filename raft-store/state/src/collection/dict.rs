@@ -360,6 +360,9 @@ mod tests {
         ) {
             let mut dict = Dict::default();
             let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+
+            // A length of `None` removes the name. Lengths above `SMALL_BYTES_MAX` (64) make the dictionary
+            // switch from insertion order to hash order.
             for (name, len) in changes {
                 let name = vec![name; 1 + usize::from(name % 3)];
                 match len {

@@ -690,6 +690,9 @@ mod tests {
         }
         for items in [first, last] {
             let pages: usize = items.runs.iter().map(|run| run.pages.len()).sum();
+
+            // An item takes 8 bytes with its length, and a page has 40 bytes in test builds, so 5 items
+            // fill it.
             assert_eq!(pages, 20);
         }
     }
@@ -709,6 +712,10 @@ mod tests {
     #[test]
     fn corrupt_encoding_is_rejected() {
         let read = |bytes: &[u8]| PagedList::decode(&mut Decoder::new(bytes.to_vec().into()));
+
+        // The encoding is the number of items, their total bytes, and then each item with its length. These
+        // cases lack the total, lack the bytes, have too few items, have too many, and have an item that is
+        // too long.
         for invalid in
             [&[1][..], &[1, 1, 1], &[2, 2, 1, 7], &[0, 1, 0], &[1, 6, 0xff, 0xff, 0xff, 0xff, 0xff, 1]]
         {

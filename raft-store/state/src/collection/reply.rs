@@ -201,6 +201,8 @@ mod tests {
         ] {
             assert_eq!(CollectionReply::decode(reply.encode()), Ok(reply));
         }
+
+        // A byte after a complete reply, and an unknown type of reply.
         assert!(CollectionReply::decode(Bytes::from_static(&[0, 0])).is_err());
         assert!(CollectionReply::decode(Bytes::from_static(&[99])).is_err());
     }

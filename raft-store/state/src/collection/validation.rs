@@ -156,11 +156,18 @@ mod tests {
 
     #[test]
     fn each_broken_invariant_is_rejected() {
+        // The stored form of the score 0.0. The stored form `u64::MAX` is a NaN.
         const ZERO: u64 = 1 << 63;
         assert_eq!(stream(|_| ()).check(), Ok(()));
         assert_eq!(sorted_set(&[(ZERO, b"a"), (ZERO + 1, b"b")]).check(), Ok(()));
         let dict = |items: PagedList| Dict { items, ..Dict::default() };
+
+        // An item of a dictionary is the name's length, the name and the value. 2,000 names are too many
+        // for a dictionary that is not in hash order.
         let many: PagedList = (0..2000_u16).map(|name| [&[2][..], &name.to_be_bytes()].concat()).collect();
+
+        // `groups.lists` are the tables of consumer groups, consumers, pending entries and their owners, in
+        // this order.
         for (invalid, reason) in [
             (stream(|stream| stream.last_id = id(1)), "last ID"),
             (stream(|stream| stream.entries_added = 0), "entries-added"),

@@ -174,6 +174,8 @@ mod tests {
         assert!(matches!(apply(&mut map, delete(&long)), Reply::Deleted { deleted: true, .. }));
     }
 
+    /// A renewal writes the value that it compares with. A node whose memory is full admits it, because it
+    /// reports no growth.
     #[test]
     fn only_a_renewal_is_admitted_on_a_full_node() {
         for (value, growth) in [("owner", Growth::None), ("other", Growth::Data)] {
@@ -182,6 +184,8 @@ mod tests {
         }
     }
 
+    /// A key that was set with a TTL and `Condition::Absent` is flagged as a lock, which protects it from
+    /// eviction.
     #[test]
     fn renewed_lock_is_still_a_lock() {
         for (condition, is_lock) in [(Condition::Absent, true), (Condition::None, false)] {

@@ -57,6 +57,8 @@ mod tests {
     #[test]
     fn failed_condition_reports_current_version() {
         let mismatch = |current| Err(Rejection::VersionMismatch { current });
+
+        // 5 is the tombstone version: the highest version that an absent key may have had.
         let check = |condition: Condition, current| condition.check(current, || 5);
         for current in [None, Some(3)] {
             assert_eq!(check(Condition::None, current), Ok(()));

@@ -213,6 +213,7 @@ mod tests {
         reply
     }
 
+    /// Acquires the key's fill lease, which is the right to load its value, and returns the lease's token.
     fn lease(map: &mut TtlMap) -> u64 {
         let acquire = AcquireLock { key: key().fill_lease(), owner: String::new(), ttl_ms: 100 };
         let Reply::Written(written) = apply(map, Command::AcquireLock(acquire)) else { panic!("it is free") };
@@ -226,10 +227,13 @@ mod tests {
         Command::Fill(Fill::value(set, token))
     }
 
+    /// Returns the command that caches the key's absence. The marker is stored in place of the lease, so
+    /// `presence` reports it as one.
     fn absent(token: Option<u64>) -> Command {
         Command::Fill(Fill::marker(key(), Fill::ABSENT, 100, Tags::of(["red"]).unwrap(), token))
     }
 
+    /// Returns the command that renews a lease. A TTL of 0 releases it.
     fn renew(token: u64, ttl_ms: u64) -> Command {
         Command::RenewFillLease(RenewFillLease::new(key(), token, ttl_ms))
     }

@@ -99,7 +99,12 @@ mod tests {
         assert!(tags.are_valid() && Tags::of([[1; 255]]).unwrap().are_valid());
         assert_eq!(Tags::of([""]), Err(InvalidTags));
         assert_eq!(Tags::of([[1; 256]]), Err(InvalidTags));
+
+        // Together, these exceed `TAGS_BYTES_MAX` (1,024).
         assert_eq!(Tags::of((0..5u8).map(|n| [n; 205])), Err(InvalidTags));
+
+        // Each tag follows its length. The cases: no tags, an empty tag, a truncated tag, an empty second
+        // tag, tags out of order, and a duplicate.
         for invalid in [&b""[..], b"\0", b"\x02a", b"\x01a\0", b"\x01b\x01a", b"\x01a\x01a"] {
             assert!(!are_tags(invalid), "{invalid:?}");
         }

@@ -110,6 +110,7 @@ mod tests {
     use crate::command::{Append, Condition, Expiry, Get, Reply, SetRange};
     use crate::map::{Entry, IndexRange, Lookup, TtlMap, ValuePart};
 
+    /// Compresses values from 100 bytes on, and only in namespace 7.
     const FROM: CompressionThreshold<'_> = &|namespace| (namespace == 7).then_some(100);
 
     fn set(namespace: u16, value: impl Into<Bytes>) -> Set {
@@ -153,6 +154,8 @@ mod tests {
         for invalid in [&[][..], &[1, 2, 3], &[0xff; 9], &value[..value.len() - 1]] {
             assert!(decompress(invalid).is_err());
         }
+
+        // A compressed value begins with its uncompressed length.
         value[0] ^= 1;
         assert!(decompress(&value).is_err());
     }

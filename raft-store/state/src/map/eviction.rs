@@ -263,6 +263,9 @@ mod tests {
     #[test]
     fn candidates_cover_all_slots_once_and_flag_locks() {
         let mut map = TtlMap::owning_all();
+
+        // The keys alternate between namespaces 0 and 1, and only the 25 in namespace 1 are listed. The
+        // listing begins in the middle of the slots, and wraps around.
         let keys: Vec<_> = (0..50).map(|n| Key::new(n % 2, format!("k{n}").as_bytes()).unwrap()).collect();
         let lock = |key: &Key| set(key, Expiry::AfterMs(50), Condition::Absent);
         map.apply(&packed(1, 0, &keys.iter().map(lock).collect::<Vec<_>>())).unwrap();

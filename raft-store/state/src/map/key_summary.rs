@@ -98,6 +98,8 @@ mod tests {
         let mut steps = 0;
         let mut next = Some(Position::default());
         while let Some(from) = next {
+            // Each step visits 10 of the 100 keys, and returns up to 5 of those that have more than 1,000
+            // bytes.
             let (some, after) = map.view().largest_keys(from, 10, 5, 1_000);
             found.extend(some.into_iter().map(|summary| summary.key));
             next = after;

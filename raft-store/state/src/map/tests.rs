@@ -169,6 +169,8 @@ fn expiry_removes_limited_number_per_entry() {
 
     apply(&mut map, 200, &[]);
     let stats = map.stats();
+
+    // A log entry removes 64 expired keys, plus 1/32 of all that have expired.
     assert_eq!((stats.keys, stats.expired_pending, stats.expired_total), (227, 227, 64 + 300 / 32));
     assert_eq!(stats.expired_pending_bytes, stats.bytes, "all of them are pending");
     assert!(
@@ -188,6 +190,9 @@ fn expiry_removes_limited_number_per_entry() {
 fn equal_expiry_times_expire_in_slot_hash_key_order() {
     let mut map = TtlMap::owning_all();
     let mut keys: Vec<Key> = (0..300).map(numbered).collect();
+
+    // The hash tag puts these keys into the slot of `key 7`. Test builds have only 16 hashes, so some of
+    // them tie on the hash too.
     keys.extend((0..20).map(|n| Key::new(9, format!("{{key 7}}{n}").as_bytes()).unwrap()));
     let many: Vec<Command> = keys.iter().map(|key| set(key.clone(), 10)).collect();
     apply(&mut map, 100, &many);
@@ -236,6 +241,8 @@ fn expiry_budget_counts_only_expired_keys() {
     let many: Vec<Command> = (0..1200).map(|n| set(numbered(n), if n < 200 { 10 } else { 9_000 })).collect();
     apply(&mut map, 100, &many);
     apply(&mut map, 200, &[]);
+
+    // A log entry removes 64 keys plus 1/32 of the 200 that have expired, not of all 1,200.
     assert_eq!(map.stats().expired_total, 64 + 200 / 32);
 }
 

@@ -64,6 +64,8 @@ mod tests {
     fn libraries_round_trip_within_limits() {
         let codes = [Bytes::from_static(b"one"), Bytes::from_static(b"\xff two")];
         let dump = Bytes::from(dump_libraries(codes.iter().map(|code| &code[..])));
+
+        // The limits are the number of libraries and their size in bytes.
         assert_eq!(load_libraries(&dump, 2, 100), Ok(codes.to_vec()));
         assert!(load_libraries(&dump, 1, 100).is_err());
         assert!(load_libraries(&dump, 2, 5).is_err());

@@ -158,7 +158,13 @@ mod tests {
         let of = |compressed: &[u8], len| lzf_decompress(compressed, len).ok();
         // "a", then a back reference of seven bytes at distance 1.
         assert_eq!(of(&[0, b'a', 5 << 5, 0], 8), Some("aaaaaaaa".into()));
+
+        // A length of 7 in the upper three bits is extended by the next byte, here to a reference of ten
+        // bytes.
         assert_eq!(of(&[0, b'a', 7 << 5, 1, 0], 11), Some("aaaaaaaaaaa".into()));
+
+        // A reference to before the start, too little output, a truncated literal, and an impossible
+        // length.
         for (compressed, len) in
             [(&[0_u8, b'a', 5 << 5, 1][..], 8), (&[0, b'a'], 2), (&[3, b'a'], 4), (&[0, b'a'], u64::MAX)]
         {

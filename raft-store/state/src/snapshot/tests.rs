@@ -69,6 +69,8 @@ fn the_bytes_of_a_snapshot_are_fixed() {
     let copied = Command::Copy(Copy { from: Key::new(0, b"k").unwrap(), to: other(), replace: false });
     let deleted = Command::Delete(Delete { key: other(), condition: Condition::None });
     let mut map = map_of(&[set("k", vec![b'v'])]);
+
+    // The header's remaining fields are empty or zero in this map, which takes 12 zero bytes.
     assert_eq!(chunks(&map), [[header(1, 1), vec![0; 12]].concat(), entry()]);
     map.apply(&packed(100, 7_000, &[copied, deleted])).unwrap();
     // One slot (7629) has a removed key with version 2.
@@ -116,6 +118,8 @@ fn unknown_format_is_refused_by_name() {
 
 #[test]
 fn invalid_removed_key_versions_are_rejected() {
+    // The bytes are a count, and then pairs of a slot and a version. The cases: a version above the map's,
+    // version 0, slot 16,384, and the same slot twice.
     for removed in [&b"\x01\x05\x02"[..], b"\x01\x05\0", b"\x01\x80\x80\x01\x01", b"\x02\x05\x01\x05\x01"] {
         let refused = read(&[[header(1, 1), removed.to_vec()].concat(), entry()]).unwrap_err();
         assert_eq!(refused, DecodeError::Invalid("versions of removed keys"), "{removed:?}");
@@ -192,6 +196,8 @@ fn missing_repeated_and_swapped_chunks_are_found() {
 #[test]
 fn entries_inconsistent_with_the_header_are_rejected() {
     let two = chunks(&map_of(&[set("a", vec![1]), set("b", vec![2])]));
+
+    // Returns only the header of a map's snapshot, to be combined with the entries of another map.
     let empty = |map: &TtlMap| chunks(map).remove(0);
     let mut old = TtlMap::owning_all();
     assert_eq!(read(&[empty(&old), two[1].clone()]).unwrap_err(), DecodeError::Invalid("number of entries"));
@@ -205,6 +211,7 @@ fn entries_inconsistent_with_the_header_are_rejected() {
 fn another_format_is_refused() {
     let mut header = chunks(&TtlMap::new());
     for format in [2, 12] {
+        // The format version follows the four bytes of `QMAP`.
         header[0][4] = format;
         let refused = read(&header).unwrap_err();
         assert_eq!(refused, DecodeError::Unknown { what: "snapshot format", value: format.into() });
@@ -241,10 +248,14 @@ fn reader_reads_all_chunks_before_the_next_reader() {
     let value = vec![7; SNAPSHOT_CHUNK_BYTES / 30];
     let sets: Vec<_> = (0..450).map(|n| set(&format!("k{n}"), value.clone())).collect();
     let mut complete = chunks(&map_of(&sets));
+
+    // The stray entry belongs to a very high slot, far beyond the range of the first reader.
     let last = (0..20_000).map(|n| format!("x{n}")).max_by_key(|name| slot_of(name.as_bytes())).unwrap();
     let stray = &chunks(&map_of(&[set(&last, vec![1])]))[1];
     let middle = (complete.len() - 1) / 2;
     complete[middle].extend_from_slice(stray);
+
+    // Use the header of a map that has had as many writes, but has one key fewer.
     let one_fewer = [&sets[1..], &sets[1..2]].concat();
     complete[0] = chunks(&map_of(&one_fewer)).swap_remove(0);
     assert_eq!(read(&complete).unwrap_err(), DecodeError::Invalid("order of entries"));
@@ -270,6 +281,9 @@ fn writer_releases_written_values() {
     let mut map = map_of(&commands);
     let mut writer = ChunkWriter::new(map.freeze());
     let values: Vec<Bytes> = (0..40).map(|n| value(&map, &format!("k{n}"))).collect();
+
+    // After the keys are overwritten, only the writer and `values` refer to the old values. A value is
+    // therefore unique as soon as the writer has released it.
     map.apply(&packed(100, 0, &commands)).unwrap();
     let mut released = Vec::new();
     while writer.next().is_some() {

@@ -40,6 +40,8 @@ fn large_values_span_pages_of_limited_size() {
     let mut from = Some(Position::default());
     while let Some(start) = from {
         let page = writer.page(&map, start, SLOTS - 1, |_| 0, |_| false);
+
+        // A page is compressed, and begins with its uncompressed length.
         let bytes = u32::from_le_bytes(*page.records.first_chunk().unwrap()) as usize;
         assert!(bytes < BACKUP_PAGE_BYTES + 2 * CHUNK_BYTES, "{bytes}");
         from = page.next;

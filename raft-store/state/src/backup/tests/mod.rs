@@ -101,6 +101,8 @@ fn every_changed_missing_or_added_byte_is_found() {
 fn a_frame_that_is_missing_or_comes_twice_is_found() {
     let mut writer = BackupWriter::default();
     let parts: Vec<Bytes> = frames().iter().map(|frame| writer.frame(frame)).collect();
+
+    // Frame 0 is the head, 1 and 2 are pages, and 3 is the end.
     for order in [vec![0, 1, 3], vec![0, 1, 1, 2, 3], vec![0, 2, 1, 3], vec![0, 1, 2]] {
         let backup: Vec<u8> = order.iter().flat_map(|at: &usize| parts[*at].clone()).collect();
         assert!(read(&backup, 50).is_err(), "{order:?}");

@@ -152,6 +152,9 @@ fn accepted(map: &TtlMap, step: &Step) -> Option<Command> {
         Step::Restore(name, mutations) => {
             let Content::Collection(collection) = entry_of(map, &key(name))?.content else { return None };
             let mut dump = RdbValue::Collection(collection).dump();
+
+            // A dump ends with a 2-byte version and an 8-byte checksum. Recompute the checksum, so that the
+            // mutated payload reaches the decoder.
             let version = dump.split_off(dump.len() - 10);
             mutate(&mut dump, mutations);
             dump.extend(&version[..2]);
@@ -237,6 +240,8 @@ fn a_backup_is_restored_after_an_import_of_the_largest_version() {
 #[test]
 fn invalidations_are_limited_in_bytes() {
     let mut map = TtlMap::owning_all();
+
+    // Each batch has about 3 MB of prefixes, so the third exceeds `INVALIDATIONS_BYTES_MAX` (8 MiB).
     let mut invalidate = |batch: u32| {
         let prefix = |number: u32| Invalidation::Prefix(0, format!("{batch}{number:01000}").into());
         let all = (0..3000).map(prefix).collect();
@@ -251,6 +256,8 @@ fn invalidations_are_limited_in_bytes() {
 #[test]
 fn prepared_transactions_are_limited_in_bytes() {
     let mut map = TtlMap::owning_all();
+
+    // With their keys, four such values are just above the limit.
     let value = Bytes::from(vec![0; TXN_PREPARED_BYTES_MAX / 4]);
     let mut prepare = |id: u128| {
         let content = Content::Octets;

@@ -468,6 +468,9 @@ mod tests {
         ) {
             let mut tables = GroupTables::default();
             let mut model = BTreeMap::<(usize, StreamId), PendingEntry>::new();
+
+            // `number` and `consumer` select the names of a consumer group and of a consumer. Action 0
+            // destroys the group, 1 removes the consumer, and the others add and remove pending entries.
             for (number, consumer, action, ids) in steps {
                 let name = NAMES[number];
                 let consumer = NAMES[consumer];

@@ -328,6 +328,8 @@ mod tests {
             steps in proptest::collection::vec((0..4_u8, proptest::collection::vec((any::<u8>(), -9..9_i32), 0..80)), 1..6)
         ) {
             let mut bulk = SortedSet::default();
+
+            // A long member makes the set use its large form, which has a dictionary of scores.
             bulk.insert(&[0; SMALL_BYTES_MAX + 1], 0.0);
             let mut single = bulk.clone();
             for (action, pairs) in steps {

@@ -5,7 +5,8 @@ use crate::chunk::ValueWriter;
 
 const ID: TxnId = TxnId(7);
 
-/// Returns the commands that stage `encoded`, and the one that executes it.
+/// Returns the commands that stage `encoded`, and the one that executes it. The last `tail_bytes` are not
+/// staged, but travel in the executing command.
 fn in_chunks(mut encoded: Bytes, tail_bytes: usize) -> (Vec<Command>, Command) {
     let tail = encoded.split_off(encoded.len() - tail_bytes);
     let start = StageStart::Value { bytes: encoded.len() as u64 };

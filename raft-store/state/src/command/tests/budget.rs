@@ -34,6 +34,8 @@ fn transaction(fixture: &mut Fixture, commands: Vec<Command>) -> Vec<Reply> {
 fn oversized_read_in_a_transaction_fails_and_the_write_is_applied() {
     let mut fixture = Fixture::new();
     fixture.run(on_k("sadd", &[&"x".repeat(10_000)]));
+
+    // A negative count repeats members, so the reply would have 10 GB.
     let part = crate::map::ValuePart::Call(call("srandmember", &["-1000000", SUFFIX]));
     let replies = transaction(&mut fixture, vec![on_k("sadd", &["y"]), Command::Get(Get { key: k(), part })]);
     assert!(matches!(replies[0], Reply::Collection(_)));
@@ -70,6 +72,8 @@ fn data_that_a_transaction_generates_is_limited() {
         let mut fixture = Fixture::new();
         fixture.run(set(&"x".repeat(MIB)));
         let replies = transaction(&mut fixture, (0..100).map(numbered).map(generate).collect());
+
+        // Each command generates 1 MiB or slightly more, and only those that fit into the budget succeed.
         assert_eq!(replies.iter().filter(|reply| **reply != OVER_BUDGET).count(), REPLY_BYTES_MAX / MIB - 1);
         assert!(fixture.0.bytes() < (REPLY_BYTES_MAX + MIB) as u64);
     }
@@ -98,6 +102,8 @@ fn commands_after_a_full_entry_budget_are_left_for_a_retry() {
     let commands = [get(), get(), get(), delete(Condition::None), Command::SkipVersions(SkipVersions)];
     let replies = fixture.0.apply(&arbitrary::packed(2_000, 0, &commands)).unwrap().replies;
     assert!(matches!(replies[..2], [Reply::Found(Some(_)), Reply::Found(Some(_))]));
+
+    // `Locked` tells the node to propose a command again. No key is locked here.
     assert_eq!(replies[2..4], [Reply::Rejected(Rejection::Locked), Reply::Rejected(Rejection::Locked)]);
     assert_eq!(replies[4], Reply::Done, "internal commands are never retried, so they must be applied");
     assert_eq!(fixture.entry().value.len(), ENTRY_BUDGET_BYTES / 2);
@@ -122,6 +128,8 @@ fn commit_of_a_script_never_exceeds_the_budget() {
 #[test]
 fn new_elements_count_towards_the_limit_of_prepared_transactions() {
     let mut fixture = Fixture::new();
+
+    // Two such elements exceed `TXN_PREPARED_BYTES_MAX` (48 MiB).
     let element = "x".repeat(25 * MIB);
     let mut prepare = |number: usize| {
         let push =
@@ -146,7 +154,8 @@ fn prepare_of_a_pipeline_that_exceeds_the_entry_budget_is_rejected_as_a_whole() 
     assert!(matches!(fixture.run(prepare(2)), Reply::Many(replies) if replies.len() == 2));
 }
 
-/// Creates a list whose search takes a quarter of the work budget.
+/// Creates a list whose search takes a quarter of the work budget. Returns an element that is not in the
+/// list, but is as long as those that are.
 fn long_list(fixture: &mut Fixture) -> String {
     let element = "x".repeat(WORK_BYTES_MAX / 16);
     fixture.run(on_k("rpush", &[&element, &element, &element, &element]));
@@ -158,6 +167,8 @@ fn entry_defers_only_expensive_commands_after_its_work() {
     let mut fixture = Fixture::new();
     let missing = long_list(&mut fixture);
     let other = Command::Delete(Delete { key: numbered(1), condition: Condition::None });
+
+    // Applies six searches and one cheap command in one log entry, and returns which of them were deferred.
     let mut apply = |search: Command| {
         let mut batch = BatchBuilder::new();
         for command in std::iter::repeat_n(&search, 6).chain([&other]) {
@@ -181,6 +192,9 @@ fn transaction_is_limited_by_the_values_that_it_could_create() {
     let search = Command::OnCollection(OnCollection { key: numbered(1), call: call("lrem", &["0", "y"]) });
     let rename = Command::Rename(Rename { from: k(), to: numbered(1), if_absent: false });
     let searches = vec![search; 10];
+
+    // The searched key is absent, so the searches are cheap. After the rename, they would search the long
+    // list.
     assert_eq!(transaction(&mut fixture, searches.clone()).len(), 10);
     let txn = Txn::new(vec![], [vec![rename], searches].concat());
     assert!(txn.may_be_too_costly());
@@ -194,6 +208,7 @@ fn reads_of_a_compressed_string_count_its_decompression() {
     let part = crate::map::ValuePart::Range(crate::map::IndexRange { start: 0, end: 0 });
     let unchanged_bit = Command::SetBit(SetBit { key: k(), offset: 0, bit: false, len_max: u64::MAX });
     for command in [Command::Get(Get { key: k(), part }), unchanged_bit, incr(1, None)] {
+        // Each command would decompress 8 MiB, so seven of them exceed `WORK_BYTES_MAX` (32 MiB).
         assert_eq!(fixture.rejected(Command::Txn(Txn::new(vec![], vec![command; 7]))), Rejection::TooCostly);
     }
 }
@@ -223,6 +238,8 @@ fn dry_run_commits_a_value_instead_of_repeating_its_searches() {
     let entry = dry_run.entry(&k(), &crate::map::ValuePart::Full);
     let mut dry_run = DryRun::new(0, &TtlPolicies::new());
     dry_run.add(&k(), entry, 0);
+
+    // After a few iterations, the commit repeats the commands. After many, it writes the resulting list.
     for round in 0..250 {
         dry_run.run(&on_k("rpush", &["y", "z"]));
         dry_run.run(&on_k("lrem", &["0", "y"]));

@@ -24,10 +24,13 @@ fn finish(commits: bool) -> Command {
     Command::Finish(Finish { id: ID, commits })
 }
 
+/// Returns this group's part of a transaction between groups 1 and 3, which began at `start_ms`.
 fn participate(start_ms: u64) -> Prepare {
     Prepare { participants: vec![1, 3], start_ms, ..Prepare::lock(ID, txn(vec![set("new")])) }
 }
 
+/// Returns the query for the transaction's state. `Done` means that it is prepared, and `Decided` says
+/// whether it has committed. A query for an unknown transaction aborts it.
 fn resolve() -> Command {
     Command::Resolve(Resolve { id: ID })
 }
@@ -93,6 +96,8 @@ fn locked_key_expires_only_after_unlock() {
     let mut fixture = Fixture::new();
     fixture.run(set_full("brief", Content::Octets, Expiry::AfterMs(20), Condition::None));
     fixture.run(prepare(vec![get(k())]));
+
+    // Each command advances the time by 10 ms, so the key's TTL passes.
     for _ in 0..5 {
         fixture.run(get(other()));
     }
@@ -179,6 +184,8 @@ fn resolve_before_prepare_aborts_transaction() {
     assert!(matches!(fixture.run(prepare(start_ms)), Reply::Many(_)));
 }
 
+/// A delegated commit carries the results of other nodes' proposals, which those nodes can query with
+/// `Recover`.
 #[test]
 fn delegated_result_can_be_recovered_only_after_a_commit() {
     let id = ProposalId { sender: Sender { node: 2, incarnation: 1 }, sequence: 0 };
@@ -232,6 +239,8 @@ fn acquire_lock() -> Command {
     })
 }
 
+/// Counts the keys that are flagged as a client's lock, and so protected from eviction. These are not the
+/// locks of a transaction.
 fn locks(map: &TtlMap) -> usize {
     map.view()
         .eviction_candidates(crate::map::Position::default(), None)

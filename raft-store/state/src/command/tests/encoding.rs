@@ -99,6 +99,7 @@ fn redis_command_encoding_is_stable() {
         ExpireCondition::Sooner,
     ];
     for (rule, number) in rules.into_iter().zip(0..) {
+        // The condition follows the tag (1 byte), the key (4 bytes) and the TTL (1 byte).
         assert_eq!(encode_commands(&[expire(5, rule)])[6], number, "{rule:?}");
     }
 }
@@ -176,6 +177,7 @@ fn decodes(tag: u8, fields: impl Serialize) -> bool {
 
 #[test]
 fn derived_decoders_validate_their_fields() {
+    // An encoded key begins with the two bytes of its namespace.
     let key = |len: usize| decodes(Delete::TAG, (vec![0_u8; 2 + len], Condition::None));
     assert!(key(0) && key(KEY_BYTES_MAX));
     assert!(!key(KEY_BYTES_MAX + 1));
@@ -183,6 +185,7 @@ fn derived_decoders_validate_their_fields() {
     let slot_set = |words: u16| decodes(AssignSlots::TAG, (1_u64, vec![1_u64; words.into()]));
     assert!(slot_set(SLOTS / 64) && !slot_set(SLOTS / 64 + 1));
 
+    // A position has the slot in its upper 32 bits.
     let position = |slot: u16| decodes(Evict::TAG, vec![(u64::from(slot) << 32, 1_u64)]);
     assert!(position(SLOTS - 1) && !position(SLOTS));
 
@@ -220,6 +223,8 @@ fn transaction_nests_only_key_commands() {
     ] {
         assert!(matches!(nesting(command), Err(DecodeError::Unknown { what: "command", .. })));
     }
+
+    // A `Reply::Many` (tag 4) that contains another one.
     let nested = Bytes::from_static(b"\x04\x01\x04\0");
     assert!(matches!(reply(&mut Decoder::new(nested)), Err(DecodeError::Unknown { what: "reply", .. })));
 }
@@ -232,6 +237,8 @@ fn malformed_header_or_batch_is_rejected() {
         bytes[at] = to;
         CommandBatch::from_bytes(bytes.into())
     };
+
+    // Byte 0 is the format version, the number of commands begins at byte 17, and the header has 21 bytes.
     assert!(matches!(changed(0, 2), Err(DecodeError::Unknown { .. })));
     assert_eq!(changed(17, 200), Err(DecodeError::Invalid("number of commands")));
     assert!(CommandBatch::from_bytes(good.as_bytes().slice(..20)).is_err());
@@ -239,6 +246,8 @@ fn malformed_header_or_batch_is_rejected() {
     let mut builder = BatchBuilder::new();
     let batch = encode_commands(&[delete(Condition::None)]);
     assert!(builder.push_received(&batch, 2).is_err());
+
+    // Neither batch is valid: the first has one command instead of two, and the second is the lone byte 99.
     assert!(builder.push_received(&Bytes::from_static(&[99]), 1).is_err());
     assert!(builder.is_empty() && builder.finish(1, 1).is_empty(), "a rejected batch must add nothing");
 }

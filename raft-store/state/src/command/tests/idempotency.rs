@@ -15,11 +15,14 @@ fn request(name: u8, valid_until_ms: Option<u64>) -> Box<IdempotentRequest> {
     })
 }
 
+/// Wraps a command, so that it is executed only once for all copies of `request`.
 fn once(request: Box<IdempotentRequest>, command: Command) -> Idempotent {
     let branch = Branch { compared: Vec::new(), then: vec![command], otherwise: Vec::new() };
     Idempotent { request, fence: None, follows: None, waits_for_lock: false, branch }
 }
 
+/// Returns an idempotent increment of `k`, whose value therefore counts the executions. `name` identifies
+/// the request.
 fn counted(name: u8, valid_until_ms: u64) -> Command {
     Command::Idempotent(once(request(name, Some(valid_until_ms)), incr(1, Some(0))))
 }
@@ -36,11 +39,13 @@ fn release(owner: &str) -> Command {
     Command::ReleaseLock(ReleaseLock { key: lock_key(), owner: owner.to_owned() })
 }
 
+/// Returns the result in a stored record. Panics if the reply is not a record.
 fn result_of(reply: &Reply) -> Reply {
     let Reply::Stored(record) = reply else { panic!("not stored: {reply:?}") };
     IdempotencyRecord::decode(record.clone()).unwrap().result
 }
 
+/// Returns the result of a request from `once` whose command had this reply.
 fn only(reply: Reply) -> Reply {
     Reply::Branched { succeeded: true, replies: vec![reply] }
 }
@@ -92,6 +97,8 @@ fn copy_is_refused_whether_or_not_its_expired_record_is_removed() {
     assert_eq!(fixture.rejected(counted(1, 5_000)), Rejection::RequestExpired);
     assert_eq!(fixture.entry().value, "1");
 
+    // A request that is valid for longer than every expired one cannot be a copy of them, so it is
+    // executed.
     result_of(&fixture.run(counted(2, 5_001)));
     assert_eq!(fixture.entry().value, "2");
 }

@@ -187,6 +187,8 @@ fn stated_wait_suffices_if_the_large_records_expire_last() {
     for number in 0..20 {
         assert!(fixture.admits(keyed_for(1_000, ALICE, number, increment())));
     }
+
+    // The record of a read contains the value, so two reads nearly fill the user's half of the budget.
     fixture.run(set(&"v".repeat(7_500)));
     for number in 20..22 {
         assert!(fixture.admits(keyed(ALICE, number, Command::Get(Get::full(k())))));

@@ -58,6 +58,8 @@ fn slots_arrive_only_from_a_group_with_the_same_namespaces() {
     fixture.run(Command::AssignSlots(AssignSlots { epoch: 9, slots: SlotSet::none() }));
     fixture.run(deletion());
     fixture.run(Command::CopySlots(CopySlots { id, start: Some(SlotSet::all()), keys: Vec::new() }));
+
+    // After the deletion, this group's namespaces have epoch 2.
     for namespace_epoch in [1, 3, 2] {
         let reply = fixture.run(Command::AcquireSlots(AcquireSlots {
             id,

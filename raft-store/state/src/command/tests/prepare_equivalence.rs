@@ -40,6 +40,7 @@ impl Action {
     }
 }
 
+/// Returns one of only four keys, so that the actions often conflict.
 fn hot_key() -> impl Strategy<Value = Key> {
     select(arbitrary::keys()[1..5].to_vec())
 }

@@ -82,6 +82,8 @@ fn expire_conditions_treat_no_expiry_time_as_latest() {
     fixture.run(persist(Condition::None));
     let expiry_time = fixture.expiry_time_in(100);
     assert_eq!(fixture.written(expire(100, WithoutExpiryTime)).expiry_time, expiry_time);
+
+    // Each command runs 10 ms after the previous one, so 90 and then 80 ms give the same expiry time again.
     assert_eq!(
         fixture.rejected(expire(90, Later)),
         Rejection::ConditionNotMet,

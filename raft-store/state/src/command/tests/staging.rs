@@ -1,4 +1,5 @@
-//! Tests of staged values, and of large values in prepared transactions and snapshots.
+//! Tests of staged values, and of large values in prepared transactions and snapshots. A value that is too
+//! large for one log entry is *staged*: it is sent in chunks, and a later command refers to it by its ID.
 
 use quorate_primitives::limits::{STAGED_VALUE_TTL_MS, TXN_PREPARED_BYTES_MAX};
 
@@ -67,6 +68,9 @@ fn staged_value_is_invisible_until_it_is_complete_and_written() {
     for value in [hash(), Value { content: Content::Text, bytes: vec![b'x'; 300].into() }] {
         let mut fixture = Fixture::new();
         let commands = stage_commands(ID, &WHOLE, ValueWriter::new(value.clone(), CHUNK_BYTES));
+
+        // The reply is the number of chunks that have arrived. Chunks that are early or repeated are
+        // ignored.
         assert_eq!(fixture.run(commands[1].clone()), Reply::Length(0));
         for (count, command) in (1..).zip(&commands) {
             assert_eq!(fixture.rejected(set_staged(ID)), Rejection::Aborted);

@@ -6,6 +6,7 @@ use super::*;
 use crate::collection::{CollectionCall, CollectionCommand, CollectionReply, Combination, SetOperation};
 use crate::map::{DryRun, TtlPolicies};
 
+/// The number of members from which visiting a whole set is too costly while the log is applied.
 const LARGE: usize = COMMAND_WORK_BYTES_MAX / MEMBER_WORK_BYTES + 1;
 
 fn named(name: &str) -> Key {
@@ -45,6 +46,7 @@ fn store_cost_follows_the_members_visited() {
     assert_eq!(fixture.rejected(range("-1")), Rejection::TooCostly);
     assert_eq!(fixture.rejected(union.clone()), Rejection::TooCostly);
 
+    // A dry run, which a node executes outside the log, has no such limit. It commits only the result.
     let mut dry_run = DryRun::new(fixture.0.time_ms(), &TtlPolicies::new());
     for key in union.keys() {
         let Lookup::Hit(entry) = fixture.0.get(key) else { panic!("no entry") };

@@ -29,6 +29,8 @@ fn pf_add_keeps_the_expiry_time_and_writes_only_if_a_register_changes() {
 #[test]
 fn bit_fields_are_validated_and_written_only_if_they_change() {
     let mut fixture = Fixture::new();
+
+    // An unsigned field has 1 to 63 bits.
     for bits in [0, 64, 255] {
         assert!(matches!(fixture.rejected(set_field(0, bits, 1)), Rejection::InvalidArgument(_)));
     }
@@ -55,6 +57,9 @@ fn large_string_is_edited_in_place_unless_it_is_shared() {
         fixture.run(command);
         assert_eq!(fixture.entry().value.as_ptr(), address);
     }
+
+    // The entry and the frozen view share the string, so the next edit must copy it. The earlier edits made
+    // its first byte `y` and its third zero.
     let shared = fixture.entry();
     let frozen = fixture.0.frozen_view();
     fixture.run(set_range);

@@ -99,6 +99,8 @@ fn scratch_map_ttl_has_no_jitter_and_survives_commit() {
     let mut scratch = DryRun::new(7, fixture.0.keyspace().ttl_policies());
     scratch.add(&k(), None, 0);
     scratch.run(&set_for(Expiry::Default));
+
+    // The dry run's clock is at 7 ms, and the default TTL is added without jitter.
     assert_eq!(scratch.entry(&k(), &ValuePart::Full).unwrap().expiry_time, Some(1_007));
     let [command] = &scratch.commands()[..] else { panic!("one key has changed") };
     assert_eq!(fixture.ttl_ms_after(command.clone()), Some(1_000));

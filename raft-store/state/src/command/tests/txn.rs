@@ -128,6 +128,9 @@ fn absent_since_fails_for_expired_key_not_yet_removed() {
 #[test]
 fn absent_since_ignores_removal_of_older_keys() {
     let mut fixture = Fixture::new();
+
+    // The hash tag puts this key into the slot of `k`. Removals are remembered for each slot, not for each
+    // key.
     let near = Key::new(0, b"{k}").unwrap();
     fixture.run(Command::SetRange(SetRange { key: near.clone(), offset: 0, value: "v".into(), len_max: 9 }));
     fixture.run(set("v"));

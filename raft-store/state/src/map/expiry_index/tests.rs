@@ -81,6 +81,8 @@ fn item_fields_round_trip() {
     assert_eq!(size_of::<ExpiryItem>(), 12);
 }
 
+/// The index stores its items in sorted vectors, called runs. They must be full after ascending inserts,
+/// and must merge and shrink when only 100 items are left.
 #[test]
 fn ascending_expiry_times_fill_runs() {
     let mut index = ExpiryIndex::default();

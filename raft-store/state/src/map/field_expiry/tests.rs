@@ -15,6 +15,8 @@ fn key(name: &str) -> Key {
     Key::new(0, name.as_bytes()).unwrap()
 }
 
+/// Returns an internal collection command. In `hexpire 50 always f`, the arguments are a TTL in ms, a
+/// condition and a field.
 fn on(name: &str, line: &str) -> Command {
     let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
     let command = CollectionCommand::find(&words.next().unwrap()).unwrap();
@@ -83,6 +85,8 @@ fn backlog_of_fields_is_limited_per_entry_and_never_seen_by_a_command() {
     apply(&mut map, 100, &[set("h", expiring(EXPIRED_FIELDS_REMOVED_PER_ENTRY + 200, 10))]);
     apply(&mut map, 110, &[]);
     let left = entry(&map, "h");
+
+    // The log entry has removed as many fields as it may, which leaves 200 expired ones and `kept`.
     assert!(matches!(&left.content, Content::Collection(hash) if hash.len() == 201));
     assert_eq!(map.view().fields_due_since((&key("h")).into(), 0), Some(110));
     assert!(!map.meets(&key("h"), Condition::Version(left.version)));
@@ -128,12 +132,15 @@ fn field_expiry_times_are_converted_between_clocks() {
     let mut source = TtlMap::owning_all();
     apply(&mut source, 100, &[on("h", "hsetex 50 always f v")]);
 
+    // The source's group time is 100 and the Unix time is 1,100, so the field expires at Unix time 1,150.
+    // That is 50 ms after the import, which happens at the target's group time 7,000.
     let copied = CopiedKey { key: key("h"), entry: Some(entry(&source, "h")), is_lock: false }.shifted(1_000);
     let import = Command::Import(Import { replaces: true, keys: vec![copied] });
     let mut target = TtlMap::owning_all();
     target.apply(&packed(7_000, 1_100, &[import])).unwrap();
     assert_eq!((target.validate(), target.next_expiry_time()), (Ok(()), Some(7_050)));
 
+    // The hash is read at the source's time 110, when the field has 40 ms left.
     let mut scratch = DryRun::new(9_000, &TtlPolicies::new());
     scratch.add(&key("h"), Some(entry(&source, "h")), 110);
     scratch.add(&key("other"), None, 110);

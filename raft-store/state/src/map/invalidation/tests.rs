@@ -1,3 +1,6 @@
+//! Tests of invalidation by tag or prefix. An invalidation hides the matching entries at once. A scan
+//! removes them later, and then the invalidation itself is purged.
+
 use super::*;
 use crate::command::arbitrary::packed;
 use crate::command::{Command, Delete, Evict, Expiry, PurgeInvalidations, Reply, Set, Txn};
@@ -79,6 +82,8 @@ fn invalidated_entries_are_collected_then_purged() {
     assert!(map.invalidations().is_empty());
 }
 
+/// A fill stores a value that was loaded under a fill lease. It is stale if one of its tags was invalidated
+/// since the lease was granted.
 #[test]
 fn invalidation_rejects_stale_fill() {
     let mut map = TtlMap::owning_all();

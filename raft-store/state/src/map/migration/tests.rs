@@ -45,7 +45,8 @@ fn slot() -> SlotSet {
     [key("").slot()].into_iter().collect()
 }
 
-/// Returns the source with some keys, and the destination with those keys staged.
+/// Returns the source with some keys, and the destination with those keys staged: copied, but not yet
+/// visible. The keys are set with a TTL and `Condition::Absent`, which flags them as locks.
 fn start_migration() -> (TtlMap, TtlMap) {
     let mut from = owning(SlotSet::all());
     let mut to = owning(SlotSet::none());
@@ -74,6 +75,8 @@ fn release() -> Command {
     Command::ReleaseSlots(ReleaseSlots { id: ID, coordinator: 2, slots: slot() })
 }
 
+/// Returns the command that commits the migration in the destination. It carries the keys that have changed
+/// since they were copied.
 fn acquire(from: &mut TtlMap) -> Command {
     let changed = from.dirty_keys().take().unwrap();
     let keys = copied_by(from, |from| from.migration_source().copy_keys(changed.clone()));

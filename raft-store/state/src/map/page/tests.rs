@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// Returns a page with these records and some spare bytes. A page stores only the upper 16 bits of each
+/// hash, hence the shift.
 fn page<const N: usize>(records: &[&[u8]; N]) -> RecordPage {
     let pieces: [_; N] = std::array::from_fn(|at| Piece::Single((at as KeyHash) << 16, records[at]));
     RecordPage::grown(&pieces, Some(1))

@@ -53,6 +53,8 @@ fn record_encoding_is_stable() {
 
 #[test]
 fn non_canonical_and_invalid_records_are_rejected() {
+    // The header of `record.rs` describes the layout. A minimal record has the flags, the key's length, the
+    // key, the version, the creation time and the value's length.
     let cases: [(&[u8], &str); 11] = [
         (b"\x10\0\0\x01k\x01\x01\0", "a namespace that needs no bytes"),
         (b"\x20\x01k\x01\x01\0", "an unknown flag"),

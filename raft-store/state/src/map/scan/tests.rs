@@ -130,6 +130,8 @@ fn set_all_keys() -> Vec<Command> {
     keys().into_iter().map(write).collect()
 }
 
+/// A position is a slot and a key hash, and a page never ends within one. Test builds have only 16 hashes,
+/// so many keys share a position.
 #[test]
 fn page_exceeds_limit_only_for_shared_position() {
     let map = filled(0, &set_all_keys());
@@ -209,6 +211,7 @@ fn scan_requires_owned_slots() {
 
 #[test]
 fn page_visits_limited_number_of_entries() {
+    // No key is in the scanned namespace, so only the limit on visited entries ends a page.
     let other = |number: usize| set(7, &number.to_string(), Bytes::new(), Expiry::Never);
     let many: Vec<Command> = (0..2 * SCAN_VISITED_MAX + 5).map(other).collect();
     let map = filled(0, &many);
@@ -219,6 +222,8 @@ fn page_visits_limited_number_of_entries() {
 #[test]
 fn page_bytes_are_limited_even_for_shared_position() {
     let large = Bytes::from(vec![0; SCAN_BYTES_MAX * 2 / 3]);
+
+    // The 40 keys share a slot, and test builds have only 16 hashes, so several keys share a position.
     let numbered = |n: usize| set(0, &format!("{{t}}{n}"), large.clone(), Expiry::Never);
     let map = filled(0, &(0..40).map(numbered).collect::<Vec<_>>());
     let mut request = request(Position::default(), 100);

@@ -1,3 +1,7 @@
+//! Tests of sessions, in which a group keeps the replies to each sender's proposals until the sender
+//! acknowledges them. A sender that has lost a reply queries it with `Recover`. If the proposal has not
+//! arrived by then, it is *fenced*: it will never be applied.
+
 use bytes::Bytes;
 use quorate_primitives::codec::Decoder;
 use quorate_primitives::key::Key;
@@ -28,6 +32,8 @@ fn recover(sequence: u64) -> Command {
     Command::Recover(Recover { id: ProposalId { sender: SENDER, sequence } })
 }
 
+/// Returns the tag of proposal `sequence`. It acknowledges the replies to all proposals below
+/// `acknowledged_below`, and to those in `acknowledged`.
 fn tag(sequence: u64, acknowledged_below: u64, acknowledged: &[u64]) -> Option<ProposalTag> {
     let id = ProposalId { sender: SENDER, sequence };
     Some(ProposalTag { id, acknowledged_below, acknowledged: acknowledged.to_vec() })
@@ -150,6 +156,8 @@ fn full_session_refuses_proposals_and_keeps_its_replies() {
     apply(&mut map, tag(1, 0, &[]), get());
     assert_eq!(apply(&mut map, tag(2, 0, &[]), get()), REFUSED);
     assert!(recovered(&mut restored(&map), 0) == found);
+
+    // Acknowledging proposal 1 frees its reply, so another one fits.
     assert!(apply(&mut map, tag(3, 0, &[1, 2]), get()) == found);
 }
 
@@ -226,6 +234,9 @@ fn retried_command_does_not_hold_back_the_other_requests_of_its_proposal() {
     for command in [&other, &incr(), &other, &other, &incr(), &other] {
         builder.push(command);
     }
+
+    // The proposal combines four requests, which begin at commands 0, 1, 3 and 4. Only the increments need
+    // the locked key.
     builder.tag(TaggedProposal {
         tag: tag(0, 0, &[]).unwrap(),
         commands: 0..6,

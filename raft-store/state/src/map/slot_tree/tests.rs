@@ -176,6 +176,8 @@ fn deletes_merge_small_leaves() {
         remove(&mut table, number);
     }
     assert_eq!(table.validate(), Ok(()));
+
+    // 32 keys are left. Test builds have pages of only 160 bytes, so a leaf has just a few keys.
     assert!(table.leaves().count() <= 2 * 32 / 3, "{} leaves", table.leaves().count());
     for number in 0..2000 {
         remove(&mut table, number);

@@ -756,6 +756,9 @@ mod tests {
             CollectionCall::new(CollectionCommand::find(name.as_bytes()).unwrap(), arguments).unwrap()
         };
         let on = |call| Command::OnCollection(OnCollection { key: list.clone(), call });
+
+        // This dry run stands for the group that has the list. `read` checks that it never sends more than
+        // about one element.
         let mut replica = DryRun::new(1_000, &TtlPolicies::new());
         replica.add(&list, None, 1_000);
         replica.run(&on(call("rpush", (0..100).map(|byte| Bytes::from(vec![byte; 1_000])).collect())));
@@ -841,6 +844,8 @@ mod tests {
         scratch.run(&Command::Delete(Delete { key: key("gone"), condition }));
         scratch.run(&Command::Delete(Delete { key: key("absent"), condition }));
         scratch.run(&Command::Touch(Touch { key: key("touched"), ttl_ms: 9, condition }));
+
+        // The key had 50 ms left when it was read at time 100, and the dry run's clock is at 1,000.
         assert_eq!(scratch.entry(&key("counted"), &ValuePart::Full).unwrap().expiry_time, Some(1_050));
         let value = Bytes::from_static(b"7");
         let content = Content::Octets;

@@ -283,12 +283,14 @@ mod tests {
         Command::Set(Set { key, value, content, expiry, condition: Condition::None })
     }
 
+    /// Returns a collection command on the key `l`. Some tests use that key for a hash.
     fn on_list(name: &'static str, arguments: &[&'static str]) -> Command {
         let command = crate::collection::CollectionCommand::find(name.as_bytes()).unwrap();
         let arguments = arguments.iter().map(|argument| Bytes::from_static(argument.as_bytes())).collect();
         Command::OnCollection(OnCollection { key: key("l"), call: CollectionCall { command, arguments } })
     }
 
+    /// Applies a log entry, and returns its events as `class:name key`. The class is Redis's letter for it.
     fn apply(map: &mut TtlMap, time_ms: u64, commands: &[Command]) -> Vec<String> {
         map.apply(&packed(time_ms, time_ms, commands)).unwrap();
         let format_event = |event: KeyEvent| {
@@ -306,6 +308,7 @@ mod tests {
         assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), ["g:del k"]);
         assert_eq!(apply(&mut map, 1000, &[set("k", Expiry::AtMs(1000))]), [""; 0]);
 
+        // With `@`, the expiry is a Unix time in ms. The wall clock is at 1,000.
         let expire_field = |at| on_list("hexpire", &[at, "always", "a"]);
         assert_eq!(apply(&mut map, 1000, &[expire_field("@1001")]), ["h:hexpire l"]);
         assert_eq!(apply(&mut map, 1000, &[expire_field("@1000")]), ["h:hdel l"]);

@@ -89,6 +89,8 @@ fn unsupported_types_are_named() {
 
 #[test]
 fn one_opcode_is_key_metadata_in_redis_and_a_slot_import_in_valkey() {
+    // The opcode 0xf3 with its data, the string key `k` with the value `v`, the end marker and an empty
+    // checksum.
     let body = bytes("f301ffffffff02070501780000016b0176ff0000000000000000");
     let file = |magic: &[u8]| items(&[magic, &body[..]].concat());
     assert_eq!(value_of(&file(b"REDIS0014").unwrap(), "k"), RdbValue::String("v".into()));

@@ -4,6 +4,7 @@ use quorate_primitives::limits::VALUE_BYTES_CEILING;
 
 use super::*;
 
+/// Decodes a small payload with the limit of `RESTORE`. Returns the length of the string or collection.
 fn read(value_type: u8, payload: Vec<u8>) -> Result<usize, DecodeError> {
     assert!(payload.len() < 2 << 20, "{} bytes", payload.len());
     match RdbValue::read(value_type, false, &mut Decoder::new(payload.into()), RESTORE_EXPANSION_MAX)? {
@@ -25,15 +26,20 @@ fn put_compressed(out: &mut Vec<u8>, byte: u8, copies: usize) {
 
 /// Returns a stream without groups whose entries share one field name. The count of groups is left out.
 fn shared_field_name(entries: i16, name_bytes: u32) -> Vec<u8> {
+    // `node` is a listpack. In it, 0xf1 begins a 16-bit integer, 0xf0 begins a string, and 0xff is the end.
+    // After the 6-byte header come the counts of live entries, deleted entries and shared field names.
     let integer = |number: i16| [&[0xf1][..], &number.to_le_bytes(), &[3]].concat();
     let mut node = vec![0; 6];
     node.extend([entries, 0, 1].into_iter().flat_map(integer));
     node.extend([&[0xf0][..], &name_bytes.to_le_bytes(), &vec![b'n'; name_bytes as usize], &[0; 3]].concat());
     node.extend(integer(0));
     for ms in 1..=entries {
+        // Flag 2 (uses the shared name), the two parts of the ID, the value, and the entry's element count.
         node.extend([2, ms, 0, 7, 4].into_iter().flat_map(integer));
     }
     node.push(0xff);
+
+    // One listpack with its base ID, followed by the stream's length and its last ID.
     let mut out = vec![1];
     put_string(&mut out, &[0; 16]);
     put_string(&mut out, &node);
@@ -54,11 +60,15 @@ fn shared_field_name_is_charged_per_entry() {
 fn consumer_name_is_charged_per_pending_entry() {
     let stream = |pending: u64| {
         let mut out = shared_field_name(1, 20_000);
+
+        // One consumer group, named `g`, with the last delivered ID 0-0. Its pending entries follow.
         out.extend([1, 1, b'g', 0, 0]);
         put_length(&mut out, pending);
         for id in 0..pending {
             out.extend([&u128::from(id).to_be_bytes()[..], &[0; 9]].concat());
         }
+
+        // One consumer with a long name, its seen time, and the IDs of all pending entries.
         out.push(1);
         put_string(&mut out, &vec![b'c'; 400_000]);
         put_u64(&mut out, 0);
@@ -85,6 +95,8 @@ fn compressed_strings_are_charged_in_every_type() {
         (value_type::HASH, &[0]),
         (value_type::SORTED_SET, &[0; 8]),
     ] {
+        // Each element expands to 1/60 of the limit, so 63 exceed it. 63 is the largest count that fits
+        // into one byte.
         let of = |count: u8| {
             let mut out = vec![count];
             for byte in 0..count {
@@ -131,6 +143,7 @@ fn an_imported_collection_may_exceed_the_largest_string() {
 
 #[test]
 fn an_imported_value_expands_in_proportion_to_its_size() {
+    // About 140 kB would expand to 200 MB, far more than `IMPORT_EXPANSION_MAX` allows.
     let stream = [shared_field_name(2000, 100_000), vec![0]].concat();
     let read =
         RdbValue::read(value_type::STREAM, false, &mut Decoder::new(stream.into()), IMPORT_EXPANSION_MAX);

@@ -174,6 +174,9 @@ fn invalid_value_with_valid_checksum_is_rejected() {
         RdbValue::load(&dump.into())
     };
     assert!(load_with_footer(&[value_type::LIST, 1, 1, b'a']).is_ok());
+
+    // The cases: an empty list, a missing element, a trailing byte, a duplicate member, a huge count, a NaN
+    // score, a truncated listpack, and an unknown type.
     for invalid in [
         &[value_type::LIST, 0][..],
         &[value_type::LIST, 2, 1, b'a'],
@@ -186,6 +189,8 @@ fn invalid_value_with_valid_checksum_is_rejected() {
     ] {
         assert!(matches!(load_with_footer(invalid), Err(DumpError::Value(_))), "{invalid:?}");
     }
+
+    // The standard check value of Redis's CRC-64.
     assert_eq!(checksum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
 }
 
