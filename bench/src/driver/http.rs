@@ -166,6 +166,8 @@ mod tests {
 
     fn http() -> Http {
         let endpoints = Endpoints::new(&[], ENDPOINT).unwrap();
+
+        // Keys have four digits, and values have two bytes.
         let driver = HttpDriver::new(endpoints, Shape::new(4, 2, 1), Some(Consistency::Lease));
         Http { shape: driver.shape.clone(), heads: Heads::new(&driver, 0) }
     }

@@ -197,6 +197,8 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_reply_fails_the_connection() {
+        // The server sends an invalid reply, one reply too many, or closes the connection early. The number
+        // says how many replies are still reported.
         const CASES: [(&[&[u8]], usize); 3] = [(&[b"oo?"], 2), (&[b"ooo!"], 3), (&[b"o"], 1)];
         for (parts, reply_count) in CASES {
             let (result, replies) = run_batch(parts).await;

@@ -73,6 +73,7 @@ mod tests {
 
     #[test]
     fn proc_files_are_parsed() {
+        // The command name is `a) b`. The user time is 30 ticks, and the system time is 12.
         assert_eq!(ticks("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 30 12 500 600 20"), 42.0);
         assert_eq!(
             switches("Threads:\t9\nvoluntary_ctxt_switches:\t5\nnonvoluntary_ctxt_switches:\t2\n"),

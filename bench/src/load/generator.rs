@@ -95,6 +95,7 @@ mod tests {
         Chooser::new(Arc::new(Workload::new(preset.mix(), preset.distribution(), keys, 0.99)), 1)
     }
 
+    /// Half of the operations of YCSB workload F are read-modify-writes.
     #[test]
     fn shares_are_those_of_the_mix() {
         let mut chooser = chooser(Ycsb::F, 100);
@@ -102,6 +103,8 @@ mod tests {
         assert!((4_800..5_200).contains(&rmw), "{rmw} of 10,000");
     }
 
+    /// YCSB workload D inserts a key in 5% of its operations, and otherwise reads a recent key. All keys
+    /// below `contiguous` have been inserted.
     #[test]
     fn only_existing_keys_are_read() {
         let mut chooser = chooser(Ycsb::D, 50);

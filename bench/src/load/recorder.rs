@@ -151,11 +151,14 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Returns a recorder for an open or a closed loop, and the start of its measurement window of 10 ms.
     fn recorder(open: bool) -> (Recorder, Instant) {
         let window = Window::from_now(5 * MS, 10 * MS);
         (Recorder::new(window, open).unwrap(), window.start)
     }
 
+    /// Returns how many writes have a recorded latency, and how many replies to writes arrived within the
+    /// window.
     fn counts(recorder: &Recorder) -> (u64, u64) {
         let set = &recorder.kinds[Kind::Set as usize];
         (set.latencies.len(), set.within)

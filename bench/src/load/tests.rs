@@ -144,6 +144,8 @@ fn stall_delays_all_operations_scheduled_during_it() {
     // At 200 per second for 0.4 s, 80 operations are scheduled, and all must be counted. About 20 of them
     // become due during the stall of 100 ms.
     assert_eq!((sets.len(), measured.unsent, measured.recorder.errors), (80, 0, 0));
+
+    // Latencies are in nanoseconds, so an operation counts as late after 20 ms.
     let late = sets.len() - sets.count_between(0, 20_000_000);
     assert!(late >= 12, "{late} late");
     assert!(measured.recorder.waits.max() >= 50_000_000);

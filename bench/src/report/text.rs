@@ -69,6 +69,8 @@ mod tests {
         let table = table(&sample(10.0, None));
         let row = table.lines().find(|line| line.starts_with("set")).unwrap();
         let cells: Vec<&str> = row.split_whitespace().collect();
+
+        // The `sample` report has 20 operations, whose quantiles are 1 to 5 µs, and one error.
         assert_eq!(cells, ["set", "20", "10", "1", "2", "3", "4", "5"]);
         assert!(table.contains("closed loop") && table.contains("errors: 1\n  <busy>"));
         assert!(!table.contains("wait"));

@@ -228,12 +228,16 @@ mod tests {
     fn user_bytes_are_those_in_the_map() {
         let arguments = OneArguments { keys: 1000, value_bytes: 100, deadlines: Deadlines::Half };
         let one = measure(&arguments, || Ok(0)).unwrap();
+
+        // Each of the 1,000 keys has 16 bytes, and its value has 100.
         assert_eq!(one.filled.user, 116_000);
         assert!(one.filled.accounted > one.filled.user && one.churned.accounted > one.churned.user);
         let none = OneArguments { deadlines: Deadlines::None, ..arguments };
         assert!(measure(&none, || Ok(0)).unwrap().filled.accounted < one.filled.accounted);
     }
 
+    /// The expiry times add 5,000 resident bytes, which are divided among half of the 100 keys, or among
+    /// all.
     #[test]
     fn a_deadline_costs_the_difference() {
         let at = |resident| MemoryUsage { user: 0, resident, accounted: 1 };

@@ -138,6 +138,7 @@ mod tests {
 
     #[test]
     fn file_pages_are_not_counted() {
+        // In `/proc/self/statm`, the second field counts the resident pages, and the third the shared ones.
         assert_eq!(anonymous_pages("900 500 120 3 0 88 0\n"), Some(380));
         assert_eq!(anonymous_pages("900"), None);
         assert_eq!(anonymous_pages("900 100 120"), None);

@@ -15,6 +15,8 @@ fn in_temp() -> (tempfile::TempDir, Option<std::path::PathBuf>) {
 fn the_map_is_measured_for_every_operation() {
     let arguments = map::MapArguments { keys: 500, value_bytes: 10, operations: 200, ttl: true };
     let tables = map::run(&arguments).unwrap();
+
+    // One row is for reads. Inserts, overwrites and deletes have a row for each of two batch sizes.
     assert_eq!(tables[0].len(), 7);
     assert!((0..7).all(|row| tables[0].cell(row, "best_ns").as_f64().unwrap() > 0.0));
 }
@@ -38,9 +40,12 @@ fn a_snapshot_is_measured_at_each_rate() {
         "{count} writes in {seconds} s, {late} s late"
     );
     let raw = costs.cell(0, "raw_mib").as_f64().unwrap() * f64::from(1 << 20);
+
+    // Each key has 16 bytes, and its value has 100.
     assert!(raw > 3000.0 * 116.0, "{raw} bytes of chunks");
 }
 
+/// Returns arguments for two groups of 1,000 keys each, at 116 bytes for a key and its value.
 fn start_arguments(dir: Option<std::path::PathBuf>) -> startup::StartArguments {
     startup::StartArguments {
         bytes: 232_000,
@@ -62,6 +67,9 @@ fn a_start_loads_every_group_and_its_tail() {
     start_arguments(path).build(dir.path(), 100).unwrap();
     for parallel in [false, true] {
         let (phases, replicas) = start_in(dir.path(), parallel);
+
+        // The tail is appended 64 entries at a time, and one such append exceeds each group's share of the
+        // tail.
         assert_eq!((phases.keys, phases.entries), (2000, 128));
         // Every command in the snapshots and in the log tails increased a map's version by one.
         let versions: u64 = replicas.iter().map(|replica| replica.map().read().version()).sum();

@@ -154,6 +154,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = TimedDisk::lock(dir.path()).unwrap();
         let files = [disk.create("a").unwrap(), disk.create("b").unwrap()];
+
+        // This sync is not counted, because it is not on the thread of the log writer. On that thread, each
+        // change of the file counts as a rotation.
         files[0].sync_data().unwrap();
         let write = move || {
             for file in [0_usize, 0, 1, 1, 0] {

@@ -144,9 +144,13 @@ mod tests {
         let mut out = Vec::new();
         push_varint(150, &mut out);
         assert_eq!(out, [0x96, 0x01]);
+
+        // The first varint exceeds ten bytes, and the second is truncated.
         assert!(take_varint(&mut &[0x80; 11][..]).is_err() && take_varint(&mut &[0x80][..]).is_err());
     }
 
+    /// Each request begins with the gRPC header: a compression flag and a four-byte length. The fields that
+    /// follow have the tags 0x0a (key), 0x12 (value or range end), 0x18 (limit) and 0x38 (serializable).
     #[test]
     fn requests_are_as_protoc_writes_them() {
         assert_eq!(&put(b"k", b"vw")[..], b"\0\0\0\0\x07\x0a\x01k\x12\x02vw");
@@ -161,12 +165,17 @@ mod tests {
         let message = b"\x0a\x03abc\x12\x02\x20\x07\x18\x01\x20\xac\x02\x29xxxxxxxx\x35xxxx";
         assert_eq!(range_count(message).unwrap(), 300);
         assert_eq!(range_count(b"").unwrap(), 0);
+
+        // Each of these lengths ends inside a field.
         for cut in [1, 3, 6] {
             assert!(range_count(&message[..cut]).is_err(), "cut at {cut}");
         }
+
+        // This tag has wire type 3, which is not supported.
         assert!(range_count(b"\x0b").is_err());
     }
 
+    /// A frame is a compression flag, a four-byte length and the message.
     #[test]
     fn frames_must_be_complete_and_uncompressed() {
         assert_eq!(unframe(b"\0\0\0\0\x02ab").unwrap(), b"ab");

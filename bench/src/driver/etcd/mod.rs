@@ -172,8 +172,9 @@ mod tests {
 
     #[test]
     fn response_is_classified_by_status_and_count() {
+        // The bodies are gRPC frames: a five-byte header and a message. gRPC status 0 means success.
         let empty = [0, 0, 0, 0, 0];
-        // count = 1
+        // A `RangeResponse` whose count (tag 0x20) is 1.
         let found = [0, 0, 0, 0, 2, 0x20, 1];
         let outcome = |request, status, body: &[u8]| classify(request, &trailers(status), body).unwrap();
         assert_eq!(outcome(Request::Set(1), "0", &empty), Reply::Done);

@@ -158,6 +158,8 @@ mod tests {
     async fn write_counts_only_when_waitaof_confirms_it() {
         use crate::driver::Connection;
 
+        // `WAITAOF` replies with the numbers of local and of remote disks that have the write. One of each
+        // is required.
         for (confirmation, confirmed) in
             [("*2\r\n:1\r\n:2\r\n", true), ("*2\r\n:1\r\n:0\r\n", false), ("-ERR\r\n", false), ("", false)]
         {

@@ -155,6 +155,7 @@ mod tests {
 
     #[test]
     fn every_data_command_has_a_case() {
+        // A case is a list of commands separated by semicolons, of which the last is measured.
         let measured = |case: &'static str| case.rsplit("; ").next()?.split(' ').next();
         let covered: BTreeSet<String> =
             cases().filter_map(|(_, case)| measured(case)).map(str::to_lowercase).collect();
@@ -195,6 +196,9 @@ mod tests {
             let bytes_before = executor.map().bytes();
             assert!(matches!(executor.apply(std::slice::from_ref(&once))[..], [Reply::Many(_)]), "{case}");
             let removed = bytes_before.saturating_sub(executor.map().bytes()) as usize;
+
+            // The command is paid for by the bytes that it is charged, its own size and the data that it
+            // removes. For a linear command, that sum must grow with the size of the collection.
             let paid = executor.map().last_entry_bytes() + once.bytes() + removed;
             let is_linear = matches!(complexity, Complexity::Linear | Complexity::LinearLog);
             if is_linear && !commands.is_empty() && !FASTER_THAN_DOCUMENTED.contains(&case) {
