@@ -248,7 +248,8 @@ mod tests {
         }
     }
 
-    /// A write through node 1 that is called at 20 s with a timeout of 6 s, and ends with an unknown outcome.
+    /// A write through node 1 that is called at 20 s with a timeout of 6 s, and ends with an unknown
+    /// outcome at `seconds`. An end at 21 s is thus early, and one at 26 s is a timeout.
     fn unknown_at(seconds: u64) -> ClientRequest {
         ClientRequest {
             node: 1,
@@ -292,6 +293,8 @@ mod tests {
         assert!(!is_allowed(unknown_at(26), &[]));
         assert!(!is_allowed(unknown_at(26), &[leader_failure]));
         assert!(!is_allowed(unknown_at(26), &[leader_failure, (NodeFailure(3), 1, 14)]));
+
+        // Each of these is a second fault. One that ends at 16 s still counts, because recovery takes 5 s.
         for other in
             [(NodeFailure(3), 22, 23), (NodeFailure(3), 1, 16), (NodeFailure(1), 1, 16), (Delay, 22, 23)]
         {
@@ -324,6 +327,9 @@ mod tests {
     #[test]
     fn coverage_counts_writes_across_leader_changes() {
         let across = ClientRequest { outcome: Outcome::Ok, ..unknown_at(22) };
+
+        // The promise does not cover the first write, whose node fails. The second ends before the leader
+        // change, and the third has too short a timeout for a failover.
         let writes = [
             ClientRequest { node: 2, ..across.clone() },
             ClientRequest { return_ns: 20 * SECOND, ..across.clone() },

@@ -112,6 +112,7 @@ mod tests {
         assert!(!is_valid(present(10), 6000) && !is_valid(absent(10), 5999));
     }
 
+    /// The TTL is 1,000 ms. The documented tolerances allow an expiry between about 700 and 1,500 ms.
     #[test]
     fn field_expires_neither_early_nor_late_in_real_time() {
         let kinds = |history: &[Operation]| -> Vec<Kind> {

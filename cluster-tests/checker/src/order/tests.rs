@@ -1,4 +1,6 @@
-//! Tests each cheap check with a history that it must reject and a similar one that it must accept.
+//! Tests each cheap check (one that needs no search for a linearization) with a history that it must reject
+//! and a similar one that it must accept. The first two arguments of builders such as `set` and `read` are
+//! the call and return times, and the number after a value is its version.
 
 use super::*;
 use crate::history::Expect;
@@ -20,6 +22,7 @@ fn assert_valid(history: &[Operation]) {
     assert_eq!(kinds(history, &Tolerances::NONE), []);
 }
 
+/// A successful write that requires an absent key, at group time `time_ms`.
 fn lock(call: u64, end: u64, version: u64, time_ms: u64, ttl_ms: Option<u64>) -> Operation {
     let input = Input::Cas { expect: Expect::Absent, value: format!("holder-{call}"), ttl_ms };
     at_time(op(call, end, input, Some(written(version)), Outcome::Ok), time_ms)
@@ -55,6 +58,7 @@ fn two_increments_cannot_share_a_version() {
 
 #[test]
 fn counter_value_must_be_within_possible_range() {
+    // An increment by 2 has succeeded, and one by 3 has an unknown outcome.
     let two = [incr(0, 9, 2, Some((2, 1))), incr(3, 4, 3, None)];
     for (count, verdict) in
         [("1", Some(Kind::LostWrite)), ("2", None), ("5", None), ("6", Some(Kind::AppliedTwice))]
@@ -149,6 +153,9 @@ fn expired_key_does_not_reappear() {
 #[test]
 fn expiry_is_checked_against_real_time() {
     let tolerances = Tolerances { early_ms: Some(100), late_ms: Some(3000), drift_divisor: 5 };
+
+    // With 200 ms of drift, the key may expire from 1000 - 200 - 100 = 700 ms until 1 + 1000 + 200 + 3000 =
+    // 4201 ms.
     let expiring = in_ms(with_ttl(set(0, 1, "a", 1), 1000));
     let gone = |at| in_ms(read(at, at + 1, None));
     let present = |at| in_ms(read(at, at + 1, Some(("a", 1))));
@@ -165,6 +172,9 @@ fn expiry_is_checked_against_real_time() {
 fn local_read_is_no_older_than_its_reported_age() {
     let writes = [in_ms(set(0, 1, "a", 1)), in_ms(set(10, 11, "b", 2))];
     let with = |read: Operation| [&writes[..], &[read]].concat();
+
+    // The write of "b" returned at 11 ms. A read at 50 ms may miss it only with an age of at least 38 ms,
+    // because one more millisecond is allowed for rounding.
     assert_violation(Kind::LocalStale, &with(aged(in_ms(local(50, 51, Some(("a", 1)))), 37)));
     assert_valid(&with(aged(in_ms(local(50, 51, Some(("a", 1)))), 38)));
     assert_valid(&with(in_ms(local(50, 51, Some(("a", 1))))));

@@ -167,6 +167,7 @@ mod tests {
 
     #[test]
     fn superset_of_unknown_operations_is_pruned() {
+        // With 70 unknown operations, the bitmap has two words. Operations 3 and 69 are in different ones.
         let mut memo = Memo::new(70);
         assert!(memo.add(Unknown(69), &"a", 0) && memo.add(Known(1), &"b", 0));
         memo.remove(Known(1));
@@ -180,6 +181,8 @@ mod tests {
         assert!(memo.add(Known(1), &"b", 0), "one fewer");
     }
 
+    /// A run is the number of consecutive unknown operations at the end of the path: the last argument of
+    /// `add`.
     #[test]
     fn longer_run_is_pruned() {
         let mut memo = Memo::new(0);

@@ -1,5 +1,6 @@
 //! Tests that expiry times are checked against reported group time, for every operation that sets, keeps or
-//! observes one.
+//! observes one. `at_time` gives an operation its group time in ms. Most tests write a key at 1000 with a
+//! TTL of 50, so that it exists at 1049 and has expired at 1050.
 
 use super::*;
 use crate::history::Expires;

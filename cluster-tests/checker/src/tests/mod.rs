@@ -1,4 +1,6 @@
-//! Tests that the checker accepts valid histories and rejects invalid ones with the right kind of violation.
+//! Tests that the checker accepts valid histories and rejects invalid ones with the right kind of
+//! violation. The first two arguments of builders such as `set` and `read` are the call and return times,
+//! and the number after a value is its version.
 
 mod expiry_times;
 
@@ -239,6 +241,8 @@ fn keys_are_checked_independently() {
 fn step_limit_is_enforced() {
     let history: Vec<Operation> = (0..4).map(|i| set(0, 9, &i.to_string(), i + 1)).collect();
     let intervals: Vec<_> = history.iter().filter_map(interval).collect();
+
+    // Four writes cannot be linearized within the limit of three steps.
     assert_eq!(search::search(&Register::default(), &intervals, 3), SearchResult::Undecided);
 }
 
@@ -258,6 +262,8 @@ fn long_valid_history_is_decided() {
         }
     }
     accepted(&history);
+
+    // This read begins after all writes, but returns the value of the last iteration but one.
     history.push(read(200_000, 200_001, Some(("998-4", 9984))));
     rejected(Kind::StaleRead, &history);
 }

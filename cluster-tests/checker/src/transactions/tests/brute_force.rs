@@ -54,7 +54,9 @@ fn apply(transaction: &Transaction, mut lists: Lists) -> Option<Lists> {
     Some(lists)
 }
 
-/// Returns a history from a store that executes single operations without any isolation.
+/// Returns a history from a store that executes single operations without any isolation. Occasionally the
+/// store also applies a failed append, inserts an element before the last one, or omits the last one from a
+/// read.
 fn unisolated_history(random: &mut StdRng) -> Vec<Transaction> {
     let count = random.random_range(2..=TRANSACTIONS_MAX);
     let mut history: Vec<Transaction> = (0..count).map(|_| random_transaction(random)).collect();

@@ -76,6 +76,7 @@ fn edn_round_trip_preserves_history_and_verdict() {
     // A lost append is still detected after the round trip.
     for broken in [false, true] {
         if broken {
+            // This read comes after all other transactions, but finds the list empty.
             history.push(ok(u64::MAX - 3, u64::MAX - 2, "list-0-0:"));
         }
         let back = parse_transactions(&edn::transactions_to_text(&history)).unwrap();
