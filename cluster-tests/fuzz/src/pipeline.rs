@@ -138,6 +138,9 @@ mod tests {
             errors.extend(error.map(|error| error.to_string()));
         }
         assert!(valid > 5_000 && commands > 20_000, "{valid} without an error, {commands} commands");
+
+        // The error for an unexpected byte quotes that byte, so there can be more messages than kinds of
+        // error.
         assert!(errors.len() >= 8 + 10, "{errors:?}");
     }
 }
