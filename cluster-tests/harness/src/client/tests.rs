@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
+/// Returns a response whose headers report version 7 and group time 1500.
 fn response(status: u16, body: Value) -> Result<HttpResponse, SendError> {
     let status = StatusCode::from_u16(status).unwrap();
     let mut headers = hyper::HeaderMap::new();
@@ -64,6 +65,8 @@ fn expiry_and_staleness_are_parsed() {
 fn batch_operations_are_classified_separately() {
     let op = |input: Input| ("k".to_owned(), input);
     let operations = [op(set()), op(get()), op(Input::Delete), op(set())];
+
+    // The response has no result for the fourth operation.
     let results = json!({"results": [
         {"status": 201, "version": 9, "created": true, "time_ms": 30},
         {"status": 404, "type": "/problems/miss"},

@@ -136,6 +136,8 @@ async fn poll_votes(nodes: Vec<(u64, SocketAddr)>, groups: Vec<u64>, votes: Arc<
 mod tests {
     use super::*;
 
+    /// Counts the regressions in a series of observations, each of which is a node, its term and its
+    /// leader.
     fn regressions(shown: &[(u64, u64, Option<u64>)]) -> usize {
         let mut votes = Votes::default();
         for &(node, term, leader) in shown {
@@ -158,6 +160,7 @@ mod tests {
 
     #[test]
     fn vote_regressions_are_detected() {
+        // Within a term, the leader may be unknown, or change to a node with a higher id.
         assert_eq!(
             regressions(&[(1, 1, None), (1, 1, Some(2)), (1, 1, None), (1, 1, Some(3)), (1, 2, None)]),
             0

@@ -122,6 +122,9 @@ fn entries_are_durable_after_directory_sync() {
     names.end_sync(ticket);
     names.rename("a".as_ref(), "c".as_ref());
     names.remove("b".as_ref());
+
+    // Three changes are not synced: the creation of "b", the rename and the removal. The first `kept` of
+    // them survive the power loss.
     let left = |mut names: Names, kept| {
         names.lose_power(kept);
         names.now().keys().map(|name| name.to_string_lossy().into_owned()).collect::<Vec<_>>()
@@ -228,6 +231,8 @@ fn injected_faults_reach_system_calls() {
         let results: Vec<_> = (0..3).map(|_| file.write_all(b"x").and_then(|()| file.sync_data())).collect();
         let errors: Vec<_> =
             results.iter().map(|r| r.as_ref().err().and_then(|e| e.raw_os_error())).collect();
+
+        // Only the second call fails, with error 5 (EIO).
         assert_eq!(errors, [None, Some(5), None], "{call:?}");
     }
     disk.fault(|faults| faults.capacity = Some(20));
@@ -238,6 +243,8 @@ fn injected_faults_reach_system_calls() {
     let mut text = String::new();
     File::open(&path).unwrap().read_to_string(&mut text).unwrap();
     assert!(text.starts_with("in place"));
+
+    // Bit 0x20 changes the case of an ASCII letter.
     disk.flip(Path::new("file"), 3, 0x20).unwrap();
     assert!(fs::read(&path).unwrap().starts_with(b"in Place"));
 }

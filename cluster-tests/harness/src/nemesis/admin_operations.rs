@@ -236,7 +236,9 @@ mod tests {
 
     #[test]
     fn changes_are_valid_for_the_current_members() {
-        // With three candidates, this value picks the second.
+        // Bit 40 of the random bits selects the other kind of change: it removes a voter instead of adding
+        // one, and adds a learner instead of removing one. Among three candidates, this value also picks
+        // the second.
         let other_way = 1 << 40;
         let add = Some("POST /v1/cluster/groups/2/voters?wait=7s {\"node\":4}".to_owned());
         assert_eq!(chosen(Kind::Voter, 0, &[1, 2, 3], &[]), add);
@@ -254,6 +256,8 @@ mod tests {
         assert!(chosen(Kind::Learner, 0, &[1, 2, 3, 4], &[]).unwrap().starts_with("POST"));
         assert_eq!(chosen(Kind::Learner, 0, &[1, 2, 3, 4, 5], &[]), None);
         assert!(chosen(Kind::Leader, 1, &[1, 2], &[]).unwrap().ends_with("{\"node\":2}"));
+
+        // The lower and the upper half of the random bits are the ends of the slot range.
         let slots = chosen(Kind::Slots, 9 << 32 | 7, &[1], &[]).unwrap();
         assert!(slots.ends_with(r#"{"first":7,"last":9,"to":2}"#), "{slots}");
         assert!(chosen(Kind::Snapshot, 0, &[1], &[]).unwrap().ends_with("snapshot null"));

@@ -199,6 +199,8 @@ mod tests {
         let delay = |ms| Conditions { delay: Duration::from_millis(ms), ..Conditions::default() };
         assert_eq!(effects(Conditions::cut(Cut::Silent), (2, 1)), [Effect::LinkFailure(2, 1)]);
         assert_eq!(effects(Conditions::cut(Cut::Reset), (CLIENTS, 3)), [Effect::NodeFailure(3)]);
+
+        // A round trip of 200 ms is the longest that is supported.
         assert_eq!(effects(delay(100), (2, 1)), []);
         assert_eq!(effects(delay(101), (2, 1)), [Effect::SlowLink(2, 1)]);
         assert_eq!(effects(Conditions { loss: 0.1, ..delay(0) }, (2, 1)), [Effect::Delay]);
@@ -206,6 +208,9 @@ mod tests {
         let rate = |bytes| Conditions { bytes_per_s: Some(bytes), ..delay(0) };
         let wrong_mtu = Conditions { packet_bytes_max: Some(1400), ..delay(0) };
         assert_eq!(effects(wrong_mtu, (2, 1)), [Effect::SlowLink(2, 1)]);
+
+        // A link of up to 50,000 B/s counts as slow. A faster one with a limited rate may delay any
+        // request.
         assert_eq!(effects(rate(5_000), (2, 1)), [Effect::SlowLink(2, 1)]);
         assert_eq!(effects(rate(150_000), (2, 1)), [Effect::Delay]);
     }

@@ -37,6 +37,8 @@ mod tests {
 
     #[test]
     fn only_namespaces_of_dead_processes_are_swept() {
+        // The first number of a name is a process id. This one is above Linux's maximum, so no process has
+        // it.
         assert!(is_orphaned("quorate-4999999-0-1"));
         assert!(!is_orphaned(&format!("quorate-{}-0-1", std::process::id())));
         assert!(!is_orphaned("other-4999999-0-1"));

@@ -174,6 +174,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    /// Returns what happens to `count` packets of 1,000 bytes that are all sent at the same moment.
     fn fates(conditions: Conditions, count: usize) -> Vec<Delivery> {
         let mut flow = Flow::default();
         let mut random = StdRng::seed_from_u64(1);
@@ -210,6 +211,7 @@ mod tests {
         assert!((50..150).contains(&overtaken), "{overtaken}");
     }
 
+    /// Each packet occupies the link for 100 ms, and a packet may queue for at most 400 ms.
     #[test]
     fn rate_limited_link_queues_then_drops() {
         let narrow = Conditions { bytes_per_s: Some(10_000), ..Conditions::default() };
@@ -227,6 +229,7 @@ mod tests {
         let full_queue =
             Conditions { bytes_per_s: Some(10), favours_small_packets: true, ..Conditions::default() };
         for conditions in [wrong_mtu, full_queue] {
+            // The link is busy for another second, which is longer than a packet may queue.
             let mut flow = Flow { free_at: 2 * SECOND };
             let mut random = StdRng::seed_from_u64(1);
             let fates = [1000, 100].map(|bytes| conditions.pass(&mut flow, SECOND, bytes, &mut random));

@@ -83,7 +83,9 @@ fn sum(bytes: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    /// A segment of 10.0.0.1:258 to 10.0.0.2:772 with three bytes of data.
+    /// A segment of 10.0.0.1:258 to 10.0.0.2:772 with sequence number 7, acknowledgement number 9 and three
+    /// bytes of data. In a packet, bytes 12..20 are the addresses, 20..24 the ports, 24..28 the sequence
+    /// number and 28..32 the acknowledgement number. Byte 33 has the flags.
     fn segment(flags: u8) -> Vec<u8> {
         let mut packet = vec![0x45, 0, 0, 43, 0, 0, 0, 0, 64, 6, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
         packet.extend([1, 2, 3, 4, 0, 0, 0, 7, 0, 0, 0, 9, 0x50, flags, 0, 0, 0, 0, 0, 0, b'a', b'b', b'c']);
@@ -101,6 +103,8 @@ mod tests {
     #[test]
     fn reset_acknowledges_segment_without_ack() {
         let reset = reset_for(&segment(FLAG_SYN)).unwrap();
+
+        // The SYN and the three bytes of data follow sequence number 7, so the next number is 11.
         assert_eq!((&reset[28..32], reset[33]), (&[0, 0, 0, 11][..], FLAG_RST | FLAG_ACK));
     }
 
@@ -117,6 +121,8 @@ mod tests {
         assert_eq!(reset_for(&segment(FLAG_ACK)[..30]), None);
         assert_eq!(reset_for(&[]), None);
         let mut other = segment(FLAG_ACK);
+
+        // Byte 9 is the IP protocol, and 17 is UDP.
         other[9] = 17;
         assert_eq!(reset_for(&other), None);
     }

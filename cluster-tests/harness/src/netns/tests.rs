@@ -45,6 +45,7 @@ impl Echo {
         Self { stream, program, network }
     }
 
+    /// Adds a fault with the id 7, by which a test can remove it.
     fn add_fault(&self, links: &[(End, End)], conditions: Conditions) {
         self.network
             .update_faults(|weather| weather.add(7, Links::from_iter(links.iter().copied()), conditions));
@@ -77,6 +78,8 @@ fn cut_link_is_silent_until_healed() {
         assert!(matches!(failed.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut), "{failed}");
         echo.network.update_faults(NetworkFaults::clear);
         echo.stream.set_read_timeout(Some(LONG)).unwrap();
+
+        // TCP retransmits what the cut link dropped, so the echo arrives now.
         echo.stream.read_exact(&mut [0]).unwrap();
     }
 }

@@ -98,6 +98,7 @@ mod tests {
         assert_eq!(points[2].latency, None, "only successful operations have a latency");
     }
 
+    /// A series has at most 1,000 points, so each point of a run of one hour covers four seconds.
     #[test]
     fn long_runs_have_wider_points() {
         let points = over_time(&[op(3_600_000, 1, Outcome::Ok)]);

@@ -97,10 +97,13 @@ fn charts_show_points_and_faults() {
     let axis = chart::Axis::of(&report.points, &report.faults);
     let throughput = chart::throughput(&axis, &report.points, &report.faults);
     assert_eq!(throughput.matches(r#"class="shadow""#).count(), 1);
+
+    // Operations succeed in seconds 0 to 9 and 11, and fail in seconds 4 and 5.
     assert_eq!(throughput.matches(r#"class="ok""#).count(), 11);
     assert_eq!(throughput.matches(r#"class="fail""#).count(), 2);
     let latency = chart::latency(&axis, &report.points, &report.faults);
-    // A bucket without operations splits each line.
+    // Second 10 has no operations, which splits each of the three lines in two. Each part begins with the
+    // SVG command `M`.
     assert_eq!(latency.matches(r#"class="line p99" d="M"#).count(), 1);
     assert_eq!(latency.matches('M').count(), 6, "{latency}");
 }

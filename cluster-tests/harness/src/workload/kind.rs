@@ -179,6 +179,8 @@ mod tests {
     fn kinds_are_sampled_by_weight() {
         let mix: Mix = "register,ttl=3".parse().unwrap();
         let mut random = StdRng::seed_from_u64(1);
+
+        // A sample is an index into the mix, so the sum counts how often `ttl` was chosen.
         let sampled: usize = (0..4000).map(|_| mix.sample(&mut random)).sum();
         assert!((2800..3200).contains(&sampled), "{sampled} of 4000");
     }

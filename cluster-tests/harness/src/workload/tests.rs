@@ -210,6 +210,8 @@ async fn clients_wait_while_there_is_no_node() {
     let history = running.finish(&nodes, KEYS + 1).await.unwrap();
     for key in 0..=KEYS {
         let last = history.iter().rfind(|op| op.key == name(key)).expect("every register is read in the end");
+
+        // The workload's own clients have the ids 0 to 7, so a higher id marks one of the final reads.
         assert!(last.input.is_linearizable_read() && last.client >= 8, "{last:?} is not the last read");
     }
 }

@@ -187,6 +187,8 @@ mod tests {
         };
         assert_eq!(render(TxnMethod::Multi), "MULTI; GET a; APPEND b 7,; EXEC");
         assert_eq!(render(TxnMethod::Read), "MGET a b");
+
+        // The script gets two keys and one argument for each. The argument for the read is empty.
         assert!(render(TxnMethod::Script).ends_with(" 2 a b  7,"));
     }
 }

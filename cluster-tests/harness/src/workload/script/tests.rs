@@ -69,6 +69,8 @@ fn ttl_script_reads_a_key_around_its_expiry_time() {
     );
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1490));
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1900), "a late step still reads the key");
+
+    // The script gives up one second after the expiry time.
     assert!(picks_other_key(&mut ttl, &mut sampler, 2501), "but not indefinitely");
 }
 
@@ -77,10 +79,13 @@ fn ttl_script_rereads_an_expired_key_briefly() {
     let mut ttl = waiting();
     let mut sampler = sampler();
     ttl.learn(&completed(EXPIRING_KEY, Input::Get(Consistency::Lease), Output::Read(None)));
+
+    // The script polls a key until 15 ms after its expiry time.
     assert!(!picks_other_key(&mut ttl, &mut sampler, 1514));
     assert!(picks_other_key(&mut ttl, &mut sampler, 1516));
 }
 
+/// A client waits for at most six expiry times at once, and this one has ten.
 #[test]
 fn ttl_script_stops_writing_at_its_expiry_time_limit() {
     let mut ttl = ttl::Ttl::default();
@@ -103,6 +108,8 @@ fn lease_script_renews_by_token_until_the_lock_is_lost() {
     assert!(renewed > 10, "{renewed} of 50");
 }
 
+/// Checks that a lock is renewed by its version, and is given up after a renewal with an unknown outcome.
+/// Returns `false` if the client released the lock before it renewed it.
 fn lock_is_renewed_and_lost(seed: u64) -> bool {
     let mut lease = lease::Lease::default();
     let mut sampler = Sampler::new(3, &Workload { seed, ..Workload::default() });
@@ -153,6 +160,7 @@ fn batch_has_distinct_keys_and_one_consistency_level() {
     }
 }
 
+/// A burst lasts 500 ms, and one begins every 1,500 ms.
 #[test]
 fn bursts_follow_the_shared_clock() {
     let mut bursts = bursts::Bursts;
@@ -171,6 +179,8 @@ fn long_lists_are_only_read() {
     let key = until(&mut append, &mut sampler, |key, input| {
         matches!(input, Input::Append { .. }).then(|| key.to_owned())
     });
+
+    // This list has just over 2,000 bytes, the size at which clients stop appending.
     let long = quorate_checker::history::Seen { value: "1-1,".repeat(501), version: Some(9) };
     append.learn(&completed(&key, Input::default(), Output::Read(Some(long))));
     for _ in 0..1000 {
