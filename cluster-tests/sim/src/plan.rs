@@ -443,6 +443,8 @@ mod tests {
         let seen: BTreeSet<Fault> = plans.iter().flat_map(|plan| plan.faults.clone()).collect();
         assert_eq!(seen, FAULTS.into_iter().chain([Fault::MoveSlots, Fault::LargePacketLoss]).collect());
         assert!(plans.iter().all(|plan| plan.faults.len() < seen.len()), "every plan omits some fault");
+
+        // Membership changes may leave a group with a single replica, whose disk `Replace` would lose.
         let lost = |plan: &Plan| [Fault::Members, Fault::Replace].iter().all(|f| plan.faults.contains(f));
         assert!(!plans.iter().any(lost));
     }

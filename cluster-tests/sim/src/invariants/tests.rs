@@ -137,6 +137,8 @@ fn digests_must_match_at_equal_log_ids() {
 
 #[test]
 fn stored_vote_must_not_regress() {
+    // By default, this observation is of a restarted process. A reported vote may lag behind the disk, but
+    // not behind the vote that its process started with.
     let vote = |stored_vote, used| Replica { stored_vote, vote: used, process: 2, ..replica() };
     let old = (by(1, 2), true);
     let new = (by(2, 3), false);

@@ -69,6 +69,8 @@ impl fmt::Display for Line<'_> {
 mod tests {
     use super::*;
 
+    /// Returns the row of a search that tried `seeds` seeds. Without a limit, it is the row of the control,
+    /// which has no seeded bug.
     fn row(seed_limit: Option<u64>, seeds: u64, caught: bool) -> Row {
         let caught = caught.then(|| (seeds, "StaleRead".to_owned()));
         Row {

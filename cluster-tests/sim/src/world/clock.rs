@@ -159,6 +159,8 @@ mod tests {
         let clock = clock();
         let boot = clock.boot_ns();
         let wall = clock.wall_ms();
+
+        // The drift is in parts per million, so the clocks run 1% fast.
         clock.drift(10_000);
         clock.advance(100 * SECOND);
         assert_eq!((clock.boot_ns() - boot, clock.wall_ms() - wall), (101 * SECOND, 101_000));
@@ -174,6 +176,8 @@ mod tests {
         clock.advance(1000 * SECOND);
         let wall = clock.wall_ms();
         clock.power_loss();
+
+        // After a power loss, the boot clock starts at two seconds.
         assert_eq!((clock.boot_ns(), clock.wall_ms()), (2 * SECOND, wall));
     }
 

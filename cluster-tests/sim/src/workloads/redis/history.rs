@@ -288,6 +288,7 @@ mod tests {
 
     #[test]
     fn many_unknown_outcomes_still_get_a_verdict() {
+        // An invalidation that ends with an error has an unknown outcome, because it is not atomic.
         let refusal = Value::Error("LOADING".to_owned());
         let mut calls = vec![call(Command::Invalidate(0), 1, 2, refusal); 40];
         calls.push(call(Command::Get(0), 3, 4, bulk("never written")));

@@ -183,6 +183,9 @@ mod tests {
         assert_eq!(parse(&whole), 7);
         assert!((0..whole.len()).all(|len| parse(&whole[..len]) == DAMAGED));
         let mut reordered = whole;
+
+        // The header `7 20` has four bytes, so this swaps words 1 and 2 with words 3 and 4, counted from
+        // zero.
         reordered[12..44].rotate_left(2 * WORD_BYTES);
         assert_eq!(parse(&reordered), DAMAGED);
     }

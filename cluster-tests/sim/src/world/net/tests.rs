@@ -111,6 +111,8 @@ fn large_segment_blocks_only_its_connection_until_the_link_heals() {
     assert_eq!(taken(&other_read).unwrap().0.unwrap(), b"tiny");
 
     fixture.network.set_link(1, 2, Link::default());
+
+    // A retransmission takes up to 200 ms.
     fixture.advance(210);
     assert_eq!(taken(&read).unwrap().0.unwrap(), b"largetiny");
 }
@@ -139,6 +141,8 @@ fn cut_link_delays_only_its_direction() {
 fn a_writer_waits_once_the_window_is_full() {
     let mut fixture = Fixture::new();
     let (near, far) = fixture.connected();
+
+    // The window has 256 KiB.
     let writing = fixture.write(near, &[7; 1 << 20]);
     // Delivered data is acknowledged even if it is not read, so cut the return link to keep the window full.
     fixture.network.set_link(2, 1, cut());
@@ -156,6 +160,8 @@ fn connect_is_refused_without_listener_and_hangs_without_power() {
     let refused = fixture.spawn(fixture.network.connect(1, &address(3)));
     fixture.advance(5);
     assert_eq!(taken(&refused).unwrap().err().unwrap().kind(), io::ErrorKind::ConnectionRefused);
+
+    // Machine 2 loses power.
     fixture.network.crash(2, true);
     let silence = fixture.spawn(fixture.network.connect(1, &address(2)));
     fixture.advance(500);
@@ -185,6 +191,8 @@ fn killed_peer_is_detected_but_powered_off_peer_is_not() {
 fn a_half_open_connection_is_reset_when_the_machine_is_back() {
     let mut fixture = Fixture::new();
     let (near, _far) = fixture.connected();
+
+    // Machine 2 loses power, which leaves its connections half-open.
     fixture.network.crash(2, true);
     let near = fixture.write(near, b"hello?");
     fixture.advance(100);
