@@ -255,6 +255,8 @@ fn increments_are_applied_once_when_the_coordinator_crashes() {
     assert_valid(Profile::CoordinatorCrash, 0..2);
 }
 
+/// In this test and the following ones, a round is a commit round: one transaction that commits the
+/// cross-group writes of many clients.
 #[test]
 #[ignore = "slow: over a second of CPU time"]
 fn full_namespace_does_not_fail_the_other_requests_of_a_round() {
@@ -320,6 +322,8 @@ fn leader_with_a_stalled_disk_forwards_the_requests_of_its_clients() {
 fn interrupted_sweep_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let resume = dir.path().join("done");
+
+    // Each line has a seed, its trace hash, and `ok` or the kind of violation. The last line is torn.
     std::fs::write(&resume, "7 00ff ok\n8 00ff liveness\n9 00").unwrap();
     let sweep = Sweep { resume: Some(resume), ..sweep(7..9, dir.path()) };
     let summary = sweep.run(&mut Vec::new()).unwrap();

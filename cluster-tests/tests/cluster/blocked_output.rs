@@ -30,6 +30,7 @@ impl Pipe {
             return Ok((None, writer));
         }
 
+        // Fill the pipe in non-blocking mode. Then restore blocking mode, so that the child's writes block.
         rustix::io::ioctl_fionbio(&writer, true)?;
         loop {
             match writer.write(&[b'x'; 4096]) {

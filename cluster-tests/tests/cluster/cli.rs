@@ -1,4 +1,5 @@
-//! CLI exit codes, which scripts rely on.
+//! CLI exit codes, which scripts rely on: 0 is success, 2 invalid usage, 3 not found, 4 a conflict (a
+//! failed condition, or a node that must not stop), 5 unavailable, and 6 an unknown outcome.
 
 use quorate_harness::cluster::Options;
 use quorate_harness::{admin, ports, wait};

@@ -103,6 +103,8 @@ async fn contention_on_a_busy_machine_causes_no_error() -> anyhow::Result<()> {
                 let count = redis(resp_address(cluster, 1)?, &[&format!("GET {key}")]).await?;
                 sum += count.bulk_text().unwrap_or("0").parse::<usize>()?;
             }
+
+            // There were three passes, and each request incremented three keys.
             assert_eq!(sum, 3 * CLIENTS * REQUESTS * 3);
             Ok(())
         },

@@ -41,6 +41,7 @@ async fn last_copy_of_lost_writes_is_kept_and_can_become_a_new_cluster() -> anyh
     .await
 }
 
+/// Setting `replace_after` enables the rebalancer, which makes the new node a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
@@ -66,6 +67,8 @@ async fn node_with_lost_writes_can_be_replaced() -> anyhow::Result<()> {
                     .then_some(())
             })
             .await?;
+
+            // The lost increments were discarded with the only node that had them.
             assert_eq!(redis(resp_address(cluster, new)?, &["INCR token"]).await?, Value::Integer(1));
             assert_eq!(quorate(node, &["status"]).await?.0, 0);
             Ok(())
@@ -97,6 +100,8 @@ async fn last_copy_is_not_replaced_by_a_snapshot() -> anyhow::Result<()> {
                 Some(())
             })
             .await?;
+
+            // Of the two running nodes, take the one that does not lead.
             let follower = restored + absent - admin::leader(cluster, 1).await?;
             admin::transfer_leader(node, 1, follower).await?;
             cluster.start(intact)?;

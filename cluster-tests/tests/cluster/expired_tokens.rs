@@ -79,6 +79,9 @@ async fn creation_at_the_user_limit_deletes_the_token_that_expired_first() -> an
     .await?;
 
     assert_eq!(create(http, "valid", "+get", HOUR_MS).await?.status, 201);
+
+    // These tokens use the remaining capacity. They expire in an order that differs from that of their
+    // names.
     for name in ["c", "a", "b"] {
         create_expired(http, name, "+get").await?;
     }
@@ -130,6 +133,7 @@ async fn name_of_an_expired_token_starts_a_new_user() -> anyhow::Result<()> {
         assert_eq!(create(http, "http", "+get", HOUR_MS).await?.status, 201);
         assert_eq!(create(http, "http", "+get", HOUR_MS).await?.status, 409);
 
+        // The new user must not inherit the permissions of the expired token.
         let reply = redis(resp, &["ACL SETUSER redis on >secret", "AUTH redis secret", "GET a"]).await?;
         assert!(reply.to_string().starts_with("-NOPERM"), "{reply}");
         assert_eq!(expiring(http).await?, ["http", "unneeded"]);
@@ -146,6 +150,7 @@ async fn wall_clock_jump_deletes_no_token() -> anyhow::Result<()> {
         let created: Value = create(http, "app", "~* +get", HOUR_MS).await?.parse()?;
         let auth = format!("AUTH {}", created["token"].as_str().context("no token")?);
 
+        // The wall clock jumps 30 days ahead, so the token appears to have expired.
         cluster.step_wall(1, 30 * 86_400)?;
         assert!(redis(resp, &[&auth]).await?.to_string().starts_with("-WRONGPASS"));
         assert_eq!(create(http, "app", "+get", HOUR_MS).await?.status, 409);

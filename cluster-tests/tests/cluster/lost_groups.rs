@@ -159,6 +159,9 @@ async fn runbook_restores_full_health_after_two_nodes_are_destroyed_under_load()
             let node = cluster.http(2)?;
             let view = await_full_health(node).await?;
             let [single, intact, all] = ["single", "intact", "all"].map(|prefix| keys(&view, prefix, lost));
+
+            // There is one writer for each group, one for all groups that keep their quorum, and one for
+            // all groups.
             let mut writers: Vec<Vec<&String>> = single.keys().map(|key| vec![key]).collect();
             writers.push(intact.keys().filter(|&key| intact[key]).collect());
             writers.push(all.keys().collect());
@@ -200,6 +203,9 @@ async fn runbook_restores_full_health_after_two_nodes_are_destroyed_under_load()
             for (keys, acknowledged) in writers.iter().zip(acknowledged) {
                 let acknowledged = acknowledged.into_inner();
                 for &key in keys {
+                    // The plan lists the keys of unfinished transactions as `NAMESPACE/KEY`. Such a key may
+                    // lose its last acknowledged write, and a key of the lost group has at least what node
+                    // 2 had applied. Any key may also have one write that was not acknowledged.
                     let is_in_doubt =
                         plan.split_whitespace().any(|word| word.strip_prefix("0/") == Some(key));
                     let least = survived.get(key).copied().unwrap_or(acknowledged - u64::from(is_in_doubt));

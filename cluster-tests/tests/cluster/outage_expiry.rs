@@ -36,6 +36,8 @@ async fn keys_expire_while_a_majority_is_down() -> anyhow::Result<()> {
             let survivor = (leader + 1) % 3 + 1;
             let mut history = History::new();
             cluster.kill(lagging)?;
+
+            // The load keeps writes in flight, so that the leader dies with entries that are not committed.
             let load = Workload::default().start(vec![(leader, cluster.http(leader)?)]);
             load.await_writes(20, FAILOVER_MAX).await?;
             history.write(resp_address(cluster, leader)?, write).await?;
@@ -97,6 +99,7 @@ impl History {
         });
     }
 
+    /// Completes a command of `CASES` with the TTL, and with a field if it is for a hash, and sends it.
     async fn write(&mut self, node: SocketAddr, command: &str) -> anyhow::Result<()> {
         let fields = if command.starts_with('H') { " FIELDS 1 field x" } else { "" };
         let called = Instant::now();

@@ -136,6 +136,7 @@ async fn every_node_serves_although_the_leader_accepts_no_connections() -> anyho
 #[ignore = "needs root, /dev/net/tun and ip"]
 async fn five_nodes_serve_although_each_reaches_only_its_neighbours() -> anyhow::Result<()> {
     with_network(5, Options::default(), async |cluster| {
+        // The nodes form a ring, in which ids that differ by 2 or 3 are not neighbours.
         let cut = pairs(&[1, 2, 3, 4, 5]).filter(|(from, to)| [2, 3].contains(&from.abs_diff(*to)));
         inject(cluster, cut.collect(), Conditions::cut(Cut::Silent))?;
         adapts(cluster, "a ring").await
@@ -184,6 +185,8 @@ async fn ping_and_info_report_a_node_without_a_majority() -> anyhow::Result<()> 
         assert!(matches!(&error, Value::Error(text) if text.starts_with("LOADING ")), "{error:?}");
         assert!(killed.elapsed() >= Duration::from_secs(5), "a failover must not fail health checks");
         assert!(is_loading().await? && !is_ready(cluster.http(3)?).await?);
+
+        // `PING` still succeeds on connections that use local reads or have subscribed.
         assert_eq!(redis(node, &["CLIENT CONSISTENCY local", "PING"]).await?, pong);
         assert_eq!(redis(node, &["HELLO 3", "SUBSCRIBE jobs", "PING"]).await?, pong);
         assert!(matches!(redis(node, &["SUBSCRIBE jobs", "PING"]).await?, Value::Array(_)));

@@ -23,6 +23,7 @@ const SPREAD_WITHIN: Duration = Duration::from_secs(30);
 /// Maximum time for new groups to get their replicas and slots, including one retry after a failure.
 const GROWN_WITHIN: Duration = Duration::from_secs(120);
 
+/// Setting `replace_after` enables the rebalancer, which the harness otherwise disables.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn leaders_are_rebalanced_when_a_node_returns() -> anyhow::Result<()> {
@@ -112,6 +113,8 @@ async fn cli_rebalances_and_shrinks_a_cluster() -> anyhow::Result<()> {
     .await
 }
 
+/// `groups: Some(0)` lets the cluster choose its number of groups, and `replace_after` enables the
+/// rebalancer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "load: keeps every core busy"]
 async fn cluster_that_grows_to_six_nodes_spreads_its_data_without_a_client_error() -> anyhow::Result<()> {

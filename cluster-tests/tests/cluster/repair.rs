@@ -8,6 +8,7 @@ use quorate_harness::repair::Plan;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "load: keeps every core busy"]
 async fn node_of_a_full_cache_is_replaced_with_one_transfer() -> anyhow::Result<()> {
+    // The arguments are the memory limit, the write rate and the value size.
     let mut plan = Plan::new(32 << 20, 2_500_000, 16 << 10);
     plan.options.snapshot_rate = Some(4 << 20);
     plan.options.snapshot_log = Some(512 << 10);

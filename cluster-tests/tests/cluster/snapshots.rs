@@ -52,6 +52,8 @@ const LARGE: (usize, usize) = (40, 50_000);
 /// Longer than the idle timeout of a connection, so the transfer is interrupted.
 const SILENT_FOR: Duration = Duration::from_secs(8);
 
+/// The snapshot has 2 MB of values, and its rate is limited so that the node can be paused during the
+/// transfer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: waits for timeouts or repeated faults"]
 async fn interrupted_snapshot_transfer_resumes() -> anyhow::Result<()> {
@@ -80,6 +82,8 @@ async fn interrupted_snapshot_transfer_resumes() -> anyhow::Result<()> {
         cluster.resume(lagging)?;
         admin::all_converged(cluster, &cluster.ids()).await?;
         let starts = transfer_start_chunks(&std::fs::read_to_string(cluster.log(lagging))?, group);
+
+        // Exactly one transfer may start at chunk 0. All others must continue where an earlier one stopped.
         let resumed = starts.iter().filter(|next| **next > 0).count();
         anyhow::ensure!(resumed > 0 && starts.len() - resumed == 1, "the streams began at chunks {starts:?}");
         Ok(())
