@@ -253,6 +253,8 @@ mod tests {
         PooledBlock { start: ptr::null_mut(), bytes }
     }
 
+    /// A block is far off if its size differs from the request by more than a quarter. One that is only
+    /// slightly too large counts as an exact fit.
     #[test]
     fn the_nearest_block_is_taken_unless_it_is_far_off() {
         let mut pool = BlockPool::NONE;
@@ -267,6 +269,9 @@ mod tests {
             [(LARGE_BLOCK_BYTES, BLOCKS_MAX), (BLOCK_BYTES_MAX, BYTES_MAX / BLOCK_BYTES_MAX)]
         {
             let mut pool = BlockPool::NONE;
+
+            // The sizes differ, so that the oldest block can be recognized. A full pool returns that block
+            // instead of adding the new one, and the retry succeeds.
             assert!((0..capacity).all(|older| pool.add(block(bytes - older)).is_none()));
             assert_eq!(pool.add(block(bytes)).map(|oldest| oldest.bytes), Some(bytes));
             assert!(pool.add(block(bytes)).is_none());
@@ -290,6 +295,9 @@ mod tests {
             steps in prop::collection::vec((0..4_usize, sizes(), 0..8_u32), 1..100),
         ) {
             let mut blocks: [Option<(*mut u8, Layout)>; 4] = [None; 4];
+
+            // `choice` selects the alignment of a new block, and whether an existing one is resized or
+            // freed. Each block is filled with its position plus one, so that an overlap shows.
             for (at, bytes, choice) in steps {
                 let layout = Layout::from_size_align(bytes, 1 << choice).unwrap();
                 blocks[at] = unsafe {

@@ -166,6 +166,7 @@ mod tests {
         assert!((1..=BYTES_MAX).all(|bytes| class_for(bytes) < SIZE_CLASSES && rounded(bytes) >= bytes));
     }
 
+    /// Requests of 25 to 40 bytes share one size class, and those of 41 to 56 bytes share the next.
     #[test]
     fn most_recently_freed_block_is_reused() {
         let blocks = [allocate(30), allocate(40), allocate(41)];
