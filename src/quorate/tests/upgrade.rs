@@ -82,6 +82,7 @@ async fn assert_contents(redis: &mut Redis) {
 async fn node_starts_on_a_data_directory_of_version_1() {
     let node = AuthProcess::start_in(unpack("data.tar.gz"), "info").await;
 
+    // The old version created this token, which may read the key but not delete it.
     let token = fs::read_to_string(Path::new(FIXTURES).join("token")).unwrap();
     let token = Some(token.trim());
     eventually("the node accepts the token", async || {

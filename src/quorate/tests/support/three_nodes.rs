@@ -13,6 +13,9 @@ use super::{AuthCluster, Client, HttpResponse, Process, Redis, eventually};
 /// restart.
 pub(crate) fn own_loopback() -> Ipv4Addr {
     static CLUSTERS: AtomicU8 = AtomicU8::new(0);
+
+    // Linux routes all of 127.0.0.0/8 to the loopback device. The process id separates test processes, and
+    // the counter separates the clusters of this one.
     let [low, high, ..] = std::process::id().to_le_bytes();
     Ipv4Addr::new(127, high.max(1), low, 1 + CLUSTERS.fetch_add(1, Ordering::Relaxed))
 }
@@ -31,6 +34,7 @@ impl ThreeNodes {
 
     /// Starts the nodes with a hard limit of open files.
     pub(crate) async fn with_open_files(groups: u32, flags: &[&str], open_files: Option<u64>) -> Self {
+        // Raise this process's own limit, because a test may open more connections than the default allows.
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
         let root = NamedTempFile::new().unwrap();
@@ -100,6 +104,8 @@ impl ThreeNodes {
         let body = serde_json::json!({ "name": name, "allow": allow }).to_string();
         let created = self.http(AuthCluster::root(), "POST", "/v1/tokens", body).await.json(201);
         let secret = created["token"].as_str().unwrap().to_owned();
+
+        // Wait until the first node accepts the token.
         self.redis_as(0, &secret).await;
         secret
     }

@@ -48,6 +48,8 @@ fn doctor(server: &Server, certs: &Certs) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expiry_is_that_of_the_ca_in_use() {
+    // The CA expires an hour before the node's certificate. The CA file also has an expired CA that signed
+    // nothing, and which must not count.
     let soon = Validity { not_after_s: today().not_after_s - 3600, ..today() };
     let certs = Certs::with_ca_valid(soon);
     let unused = Certs::with_ca_valid(yesterday());
@@ -109,6 +111,8 @@ async fn unverifiable_certificate_at_a_start_is_only_reported() {
 fn certificate_that_peers_would_refuse_is_not_loaded() {
     let certs = Certs::new();
     let security = load(&certs, |_| {});
+
+    // This certificate becomes valid only in about a day.
     let tomorrow = Validity { not_before_s: today().not_after_s - 60, ..today() };
     for (purpose, validity, reason) in [
         (CertificatePurpose::Client, today(), "both server and client authentication"),
@@ -132,6 +136,8 @@ fn files_may_be_replaced_in_any_order() {
         for (step, file) in order.into_iter().enumerate() {
             copy(&next, &certs, &[names[file]]);
             security.reload();
+
+            // Until all three files are replaced, the key, the certificate and the CA do not match.
             let is_complete = step == 2;
             assert_eq!(reloads_used(&security), [u64::from(is_complete); 2], "{order:?}, step {step}");
             assert_eq!(security.problems().is_empty(), is_complete);
@@ -171,6 +177,9 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
 async fn rotation_under_load_causes_no_error_and_no_election() {
     let (certs, next) = (Certs::new(), Certs::new());
     let cluster = Cluster::of_with(3, |config| certs.configure(config, "node")).await;
+
+    // The rotation has three steps: trust both CAs, switch to a certificate of the new CA, and remove the
+    // old CA.
     std::fs::write(certs.file("ca.pem"), read(&certs, "ca.pem") + &read(&next, "ca.pem")).unwrap();
     let dialer = certs.dialer();
 

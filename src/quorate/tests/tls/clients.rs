@@ -20,6 +20,8 @@ async fn both_protocols_serve_over_tls() {
         let reply = exchange(&dialer, resp, &commands).await.unwrap();
         assert_eq!(reply, "$8\r\nover TLS\r\n+OK\r\n");
     }
+
+    // Both Redis ports count as `resp`. The request for the metrics is the second HTTP handshake.
     for (listener, least) in [("http", 2), ("resp", 2)] {
         let name = format!("quorate_tls_handshakes_total{{listener=\"{listener}\"}}");
         assert!(metric(&dialer, server.http, &name).await >= least);
@@ -78,6 +80,8 @@ async fn redirects_lead_to_https() {
             led_elsewhere += 1;
         }
     }
+
+    // The two followers redirect, and the leader serves the request.
     assert_eq!(led_elsewhere, 2);
     cluster.stop().await;
 }

@@ -22,6 +22,8 @@ async fn three_nodes_form_a_cluster_over_mutual_tls() {
                 http(&dialer, server.http, "GET", &format!("/v1/kv/default/key-{at}"), "").await.unwrap();
             assert!(got.contains(&format!("from {at}")), "{got}");
         }
+
+        // Each node has accepted (`peer`) and opened (`dial`) at least as many connections as it has peers.
         for name in ["peer", "dial"] {
             let name = format!("quorate_tls_handshakes_total{{listener=\"{name}\"}}");
             assert!(metric(&dialer, server.http, &name).await >= 2, "{name}");

@@ -39,6 +39,8 @@ async fn plaintext_client_gets_an_error_and_is_counted() {
 async fn tls_client_fails_on_a_plaintext_port() {
     let cluster = Cluster::single().await;
     let server = &cluster.servers[0];
+
+    // The start of a TLS ClientHello, followed by the empty line that ends an HTTP request.
     let hello = b"\x16\x03\x01\x00\x05\x01\x00\x00\x01\x00\r\n\r\n";
     assert!(server.client.raw(hello).await.starts_with("HTTP/1.1 400 "));
     let certs = Certs::new();

@@ -70,6 +70,8 @@ async fn invalid_files_are_ignored_and_counted_once() {
     for (failures, corrupt) in (1..).zip(corrupt) {
         corrupt();
         server.security.reload();
+
+        // A second reload of the same files must not count as another failure.
         server.security.reload();
         assert_eq!(server_certificate(&dialer, server.http).await, before);
         assert_eq!(metric(&dialer, server.http, refused).await, failures);
