@@ -190,6 +190,7 @@ mod tests {
 
     #[test]
     fn parallel_map_runs_concurrently_and_keeps_order() {
+        // The barrier opens only if all three pieces run at the same time.
         let barrier = std::sync::Barrier::new(3);
         let done = parallel_map(vec![1, 2, 3], |piece| {
             barrier.wait();

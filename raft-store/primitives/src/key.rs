@@ -224,6 +224,7 @@ mod tests {
 
     #[test]
     fn key_length_is_validated_for_new_and_stored_keys() {
+        // A stored key begins with its two-byte namespace.
         assert_eq!(Key::from_stored(Bytes::from_static(b"\0\0")), Ok(Key::new(0, b"").unwrap()));
         assert_eq!(Key::new(0, &[b'k'; KEY_BYTES_MAX + 1]), Err(KeyError::TooLong(KEY_BYTES_MAX + 1)));
         for short in [&b""[..], b"\0"] {

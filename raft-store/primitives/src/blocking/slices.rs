@@ -119,6 +119,9 @@ mod tests {
     async fn endless_jobs_delay_no_short_one_and_end_when_they_are_cancelled() {
         let mut endless = Vec::new();
         let mut ends = Vec::new();
+
+        // Start more jobs than there are CPU permits. Each job owns the sender of a channel, so the channel
+        // closes when the job ends.
         for _ in 0..3 * compute_threads() {
             let ((started_tx, started), (running, end)) = (oneshot::channel(), oneshot::channel::<()>());
             endless.push(tokio::spawn(compute_sliced(move || {
