@@ -175,6 +175,8 @@ mod tests {
                 Some(Outcome::Unknown)
             );
         }
+
+        // These errors do not come from the cluster, although most begin like one that does.
         for own_fault in [
             "ERR syntax error",
             "BUSYKEY Target key name already exists.",

@@ -43,6 +43,7 @@ fn key_specs_locate_keys() {
         ("SPUBLISH channel a", ""),
         ("SORT a BY b STORE c", "a c"),
         ("MIGRATE h 1 k 0 5 COPY", "k"),
+        // The two spaces enclose an empty key argument, and the first `KEYS` is the password of `AUTH`.
         ("MIGRATE h 1  0 5 AUTH KEYS KEYS a b", "a b"),
     ] {
         assert_eq!(keys(line).map(|keys| keys.join(" ")).as_deref(), Some(expected), "{line}");

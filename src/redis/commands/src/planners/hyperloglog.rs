@@ -125,6 +125,8 @@ mod tests {
             }
             let estimated = estimate(&registers);
             let error = (estimated as f64 - f64::from(count)).abs();
+
+            // The standard error of Redis's HyperLogLog is 0.81%, so 3% leaves a wide margin.
             assert!(error <= f64::from(count) * 0.03, "{count}: {estimated}");
         }
     }

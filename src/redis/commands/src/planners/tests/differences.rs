@@ -17,6 +17,8 @@ fn assert_replies(server: &mut Server, exchanges: &[(&str, &str)]) {
 #[test]
 fn ttl_reports_remaining_time() {
     let mut server = Server::new();
+
+    // `TTL` rounds to the nearest second, so it falls from 11 to 10 when less than 10.5 s remain.
     assert_replies(
         &mut server,
         &[("SET k v PX 10500", "OK"), ("TTL k", "(integer) 11"), ("PTTL k", "(integer) 10500")],
@@ -64,6 +66,8 @@ fn distant_expiry_time_is_clamped() {
             ("SET k v PX 9000000000000000000", "OK"),
         ],
     );
+
+    // A thousand years.
     server.advance_ms(1000 * 365 * 24 * 3600 * 1000);
     assert_replies(&mut server, &[("GET k", "\"v\"")]);
 }
@@ -118,6 +122,8 @@ fn object_checks_its_arguments_and_has_its_own_help() {
 #[test]
 fn oversized_lcs_is_rejected() {
     let mut server = Server::new();
+
+    // The table would have 2049 × 2050 cells, just above the limit of 2048 × 2048.
     let value = "x".repeat(2048);
     server.call(&format!("MSET a {value} b {value}x"));
     let error = "(error) ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len: the product \

@@ -3,7 +3,8 @@
 use super::cli_format::format_reply;
 use super::fake_server::Server;
 
-/// A command line and its error.
+/// A command line and its error. In these tests a value has at most 1 MiB (1,048,576 bytes or 8,388,608
+/// bits), and there are 16 databases.
 const INVALID_COMMANDS: &[(&str, &str)] = &[
     ("SET k v EX", "ERR syntax error"),
     ("SET k v EX x", "ERR value is not an integer or out of range"),
@@ -67,6 +68,8 @@ fn oversized_values_are_rejected_by_every_write_command() {
     let too_long = format!(
         "{prefix}: the value would exceed the limit that --value-max sets (at most 67108864 bytes)\n"
     );
+
+    // The limit is `value_bytes_max` of the tests' `CONTEXT`.
     let largest = "x".repeat(1 << 20);
     let oversized = "x".repeat((1 << 20) + 1);
     assert_eq!(format_reply(&server.call(&format!("SET k {largest}"))), "OK\n");

@@ -93,6 +93,8 @@ fn reads_fetch_only_what_the_reply_needs() {
 #[test]
 fn write_flag_matches_plan() {
     for command in commands() {
+        // The fewest arguments that the command accepts. The arity includes the name, and is negative if it
+        // is a minimum.
         let args: Vec<Bytes> = (0..command.spec.arity.unsigned_abs() - 1).map(|_| "1".into()).collect();
         let writes = match command.plan(&CONTEXT, &args) {
             Ok(Plan::Write { .. } | Plan::Keyspace(KeyspaceOp::Flush | KeyspaceOp::FlushAll)) => true,

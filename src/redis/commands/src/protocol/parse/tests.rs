@@ -4,6 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+/// Small limits, to which the sizes in the tests refer. A command above `arguments`, `bulk_bytes` or
+/// `command_bytes` is discarded. One above `line_bytes` or an `announced_` limit ends the connection.
 const LIMITS: Limits = Limits {
     arguments: 100,
     bulk_bytes: 10_000,
@@ -76,6 +78,7 @@ fn malformed_requests_return_redis_errors() {
 
 #[test]
 fn tls_handshake_is_rejected() {
+    // The start of a TLS ClientHello. The line after it must not run as an inline command.
     assert_error(
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\nFLUSHALL\r\n",
         "this port speaks the Redis protocol",
@@ -122,6 +125,9 @@ fn commands_before_an_error_are_returned() {
 fn only_small_arguments_of_incomplete_commands_are_copied() {
     let value = vec![b'v'; 9000];
     let bytes = [b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$9000\r\n", &value[..], b"\r\n$1\r\nx\r\n"].concat();
+
+    // Each flag says whether an argument still points into the read buffer. If the last byte arrives late,
+    // only the large value does.
     for (received, expected) in [(bytes.len(), [true; 4]), (bytes.len() - 1, [false, false, true, false])] {
         let mut buffer = BytesMut::with_capacity(bytes.len());
         buffer.extend_from_slice(&bytes[..received]);
@@ -143,6 +149,8 @@ fn partial_command_reports_missing_bytes() {
     let mut parser = Parser::new(LIMITS);
     let mut buffer = BytesMut::from(&b"*1\r\n$9000\r\nabc"[..]);
     assert_eq!(parser.next(&mut buffer), Ok(None));
+
+    // The argument and its line end are needed, and `abc` has arrived.
     assert_eq!((parser.missing_bytes(&buffer), parser.is_within_command()), (9000 + 2 - 3, true));
 }
 
