@@ -136,6 +136,7 @@ mod tests {
 
     const HEADROOM: u64 = 16 << 20;
 
+    /// A write is assumed to need one and a half times its size on disk, so 10 bytes need 15.
     #[test]
     fn predicted_shortage_ends_when_space_is_free() {
         let free_space = FreeSpace::new(HEADROOM);
@@ -145,6 +146,8 @@ mod tests {
         assert!(free_space.ensure(Some(HEADROOM + 15), 10).is_ok());
     }
 
+    /// A write of 10 bytes is assumed to need 15. That estimate may be wrong, so every 64th attempt is
+    /// admitted.
     #[test]
     fn oversized_write_is_postponed_without_marking_the_disk_full() {
         let free_space = FreeSpace::new(HEADROOM);
@@ -168,6 +171,8 @@ mod tests {
         free_space.record_disk_full(free, "quota");
         assert!(!free_space.admits(free, 1), "another failure does not reset the backoff");
         assert_eq!(free_space.full(free).as_deref(), Some("quota"));
+
+        // The shortage ends once the free space has grown by the headroom.
         assert_eq!(free_space.full(Some((1 << 40) + HEADROOM)), None);
         free_space.record_disk_full(free, "quota");
         free_space.record_write();

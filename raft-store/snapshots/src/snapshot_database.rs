@@ -287,6 +287,8 @@ mod tests {
             Arc::new(SnapshotDisk::new(Box::new(FaultySnapshots::default()), SnapshotLimits::default()));
         let (database, (sender, receiver)) = (SnapshotDatabase::new(1, disk), channel());
         database.put(SnapshotId { group: 1, sequence: 1 }, b"key", b"value").unwrap();
+
+        // This lock stands for a read in progress, beside which the other thread's read must finish.
         let reads = database.state.read();
         std::thread::scope(|scope| {
             scope.spawn(|| sender.send(database.get(b"key", usize::MAX).unwrap()).unwrap());
@@ -296,6 +298,7 @@ mod tests {
         });
     }
 
+    /// Each read returns 5 bytes, so every third read reaches the limit of 12.
     #[test]
     fn long_read_closes_database_periodically() {
         let disk =

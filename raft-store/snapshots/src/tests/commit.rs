@@ -1,4 +1,7 @@
 //! Tests of committing snapshots: which one is current, which are retained, and what survives a crash.
+//! `write` stores a snapshot for a group and a log index, and `write_current` also commits it. Each
+//! snapshot has a database of its own, so `databases` shows how many snapshots or records of a removal are
+//! retained.
 
 use quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES;
 
@@ -18,6 +21,8 @@ fn a_committed_snapshot_outlives_a_crash() {
         let snapshot = current(&store, 3);
         assert_eq!(chunks(&snapshot), contents);
         assert_eq!(*snapshot.metadata(), meta_at(10));
+
+        // The repeated bytes compress to almost nothing, but the noise does not.
         assert!(snapshot.bytes() < (SNAPSHOT_CHUNK_BYTES + 10_000) as u64);
         assert_eq!(chunks(&current(&store, 5)), [&large()[..], b"last"]);
         assert_eq!((current(&store, 5).id(), store.groups()), (of_its_own.id(), vec![3, 5]));
@@ -117,6 +122,8 @@ fn unfinished_and_uncommitted_snapshots_are_removed() {
         store.begin(1).unwrap().put(&large()).unwrap();
         drop(write(&store, 2, 1, &[&large(), b"whole"]));
         assert_eq!(databases(&store), 0);
+
+        // The store keeps a reserve file of 4 MiB.
         assert!(store.disk_bytes().unwrap() < 5 << 20, "no more than the reserve");
     }
 }

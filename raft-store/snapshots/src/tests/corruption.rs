@@ -9,6 +9,7 @@ fn memory() -> (TestBackend, FaultySnapshots, SnapshotStore) {
     (backend, faulty, store)
 }
 
+/// Returns where `FaultySnapshots` stores a chunk: the number of its database, and its key.
 fn key(snapshot: &StoredSnapshot, chunk: u32) -> (u64, Vec<u8>) {
     (snapshot.database.as_ref().unwrap().number(), frame::piece_key(snapshot.id(), chunk, 0))
 }
@@ -76,6 +77,8 @@ fn corrupt_record_affects_only_its_group() {
     write_current(&store, 9, 10, &[b"x"]);
     write_current(&store, 8, 10, &[b"y"]);
     let mut disk = faulty.0.lock();
+
+    // The key of a record ends with its group. Byte 12 is in the record's body, which its checksum covers.
     let (_, record) = disk.durable.iter_mut().find(|((_, key), _)| key.ends_with(&[9])).unwrap();
     let mut sealed = record.to_vec();
     sealed[12] ^= 0x10;
@@ -162,6 +165,7 @@ fn only_corrupt_databases_are_quarantined() {
         assert!(matches!(backend.try_open(), Err(SnapshotError::InUse(_))));
         drop(store);
         for database in corrupt {
+            // The cookie is the file with sled's settings, without which the database does not open.
             fs::write(dir.path().join(format!("volume-{database}.1/durability_cookie")), b"garbage").unwrap();
         }
         let store = backend.open();
@@ -182,6 +186,9 @@ fn unknown_version_is_rejected_but_not_quarantined() {
     let cookie = dir.path().join("volume-1.1/durability_cookie");
     let good = fs::read(&cookie).unwrap();
     let mut bytes = good.clone();
+
+    // sled's cookie begins with the format version. It ends with the CRC of its first 60 bytes, XORed with
+    // 0xAF. The CRC must be valid, or the change would count as corruption.
     bytes[0] = 2;
     let crc = (crc32fast::hash(&bytes[..60]) ^ 0xAF).to_le_bytes();
     bytes[60..].copy_from_slice(&crc);
@@ -195,6 +202,8 @@ fn unknown_version_is_rejected_but_not_quarantined() {
     assert_eq!(backend.open().groups(), [1]);
 }
 
+/// The store stops writing after it has abandoned `SNAPSHOT_ABANDONED_MAX` failed databases. Twice as many
+/// corrupt snapshots must not cause that.
 #[test]
 fn corruption_in_superseded_snapshots_is_harmless() {
     let (backend, faulty, store) = memory();
@@ -210,7 +219,8 @@ fn corruption_in_superseded_snapshots_is_harmless() {
     }
 }
 
-/// A read hits one corrupt leaf of a real database that also contains other snapshots.
+/// A read hits a corrupt leaf of a real sled database. The group can store a new snapshot, and the
+/// snapshots of the other groups stay readable.
 #[test]
 fn real_database_survives_a_corrupt_leaf() {
     let backend = TestBackend::dir();
