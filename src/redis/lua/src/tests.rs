@@ -95,6 +95,8 @@ fn struct_matches_redis() {
 #[test]
 fn result_size_is_limited() -> mlua::Result<()> {
     let lua = new_vm()?;
+
+    // One copy of this text fits in a result, but two do not.
     lua.globals().set("text", lua.create_string(vec![b'a'; 40_000_000])?)?;
     for expression in [
         "string.gsub('ab', '.', function() return text end)",
@@ -117,6 +119,8 @@ fn removing_app_data_resets_cjson_settings() -> mlua::Result<()> {
     lua.load("cjson.encode_max_depth(5)").exec()?;
     assert_eq!(depth()?, 5);
     lua.remove_app_data::<json::JsonSettings>();
+
+    // The default of cjson.
     assert_eq!(depth()?, 1000);
     Ok(())
 }

@@ -36,7 +36,11 @@ fn assert_error(code: &str, expected: &str) {
 #[test]
 fn time_limit_interrupts_compiler_libraries_and_conversion() {
     let slow_to_compile = format!("local a return {}a", "a or ".repeat(120_000));
+
+    // Thousands of references to a string of four million digits, which is slow to convert to a number.
     let digits = "local s, t = ('1'):rep(4e6), {} for i = 1, 7000 do t[i] = s end";
+
+    // A table with only the keys 1, 2, 4, …, 2^29, whose length Lua nevertheless reports as 2^29.
     let sparse = "local t = loadstring('return {' .. (function() \
                   local s = '' for i = 0, 29 do s = s .. '[' .. 2 ^ i .. ']=1,' end return s end)() .. '}')()";
     let scripts = [
@@ -91,6 +95,8 @@ fn libraries_handle_large_collections() {
 
 #[test]
 fn libraries_accept_thousands_of_arguments() {
+    // `bytes` is the output for each argument. The count of 7900 is just below Lua's limit of 8000 values
+    // for one call.
     for (call, bytes) in [
         ("cmsgpack.pack(unpack(t))", 2),
         ("struct.pack(('s'):rep(#t), unpack(t))", 2),
@@ -116,6 +122,8 @@ fn large_replies_convert_to_lua() {
         let converted = convert::to_lua(&vm.lua, &reply, protocol).unwrap();
         assert_eq!(converted.as_table().unwrap().raw_len(), length);
     }
+
+    // The elements share one buffer of 1 MiB, but Lua would need 100 copies.
     let shared = Value::Array(vec![Value::Bulk(vec![b'x'; 1 << 20].into()); 100]);
     let error = convert::to_lua(&vm.lua, &shared, RespVersion::Resp2).unwrap_err();
     assert!(error.downcast_ref::<ReplyTooLarge>().is_some(), "{error}");
@@ -348,6 +356,8 @@ fn scripts_keep_no_state_in_their_environment() {
         "setmetatable(_G, {})",
         "getmetatable(_G).__index.x = 1",
     ] {
+        // The write may fail. Both scripts run on this thread's VM, so the second would see what the first
+        // left behind.
         reply(write);
         let is_clean =
             "return not (KEYS.x or ARGV.x or ARGV.y or next(_G) or pcall(function() return x end))";
@@ -375,6 +385,8 @@ fn os_has_only_a_clock_and_libraries_cannot_read_it_while_loading() {
 
 #[test]
 fn garbage_does_not_discard_compiled_scripts() {
+    // The script's strings exceed the memory that a VM may keep between scripts. They are garbage once it
+    // ends, so the VM and its compiled scripts must be kept.
     let count = SCRIPT_SPARE_BYTES_MAX / 1024;
     let code =
         format!("local s, t = ('x'):rep(1024), {{}} for i = 1, {count} do t[i] = i .. s end return #t");
