@@ -299,6 +299,8 @@ impl BlockedCommand {
 mod tests {
     use super::*;
 
+    /// Only *active* clients wait at the group's leader. The others queue on this node, in a separate queue
+    /// for each command.
     #[test]
     fn only_the_first_clients_of_a_queue_are_active() {
         let queues = Arc::<BlockedQueues>::default();

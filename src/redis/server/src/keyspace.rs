@@ -184,7 +184,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns more keys than fit in one reply.
+    /// Returns more keys than fit in one reply. Each is a number of five digits, padded to 1000 bytes.
     fn keys() -> impl Iterator<Item = Key> {
         let key = |number| Key::new(DEFAULT_NAMESPACE, format!("{number:05}{:995}", "").as_bytes()).unwrap();
         (0..RESP_KEYS_BYTES_MAX as u64 / 1000).map(key)

@@ -124,6 +124,7 @@ mod tests {
     use crate::pubsub::{Broker, Subscriptions};
     use crate::session::ListenerKind;
 
+    /// Formats a command at 5.007 s in database 2. All but the first `visible` arguments are redacted.
     fn line(frame: &Frame, visible: usize) -> String {
         let addr = SocketAddr::from(([10, 0, 0, 7], 4000));
         String::from_utf8(format_line(5007, 2, addr, frame, visible).to_vec()).unwrap()

@@ -664,6 +664,9 @@ mod tests {
         assert_eq!(other.add(TopicKind::Shard, b"news"), Some(1));
         let news = Bytes::from_static(b"news");
         let text = Bytes::from_static(b"x");
+
+        // The first argument says whether the message is for a shard channel. The result is the number of
+        // receivers.
         assert_eq!((broker.publish(false, &news, &text), broker.publish(true, &news, &text)), (2, 1));
         for expected in ["message", "pmessage"] {
             let PushMessage::Published(message) = poll_fn(|cx| one.poll(cx)).await else { panic!() };
@@ -675,6 +678,8 @@ mod tests {
         assert_eq!((broker.publish(false, &news, &text), broker.topics.lock().len()), (0, 1));
     }
 
+    /// Keyspace notifications pause while a subscriber is *catching up*: it has a backlog, but is still
+    /// reading.
     #[tokio::test]
     async fn backlog_pauses_notifications_until_the_socket_stays_full() {
         let broker = Arc::new(Broker::new(&Arc::default()));
@@ -713,6 +718,8 @@ mod tests {
         for _ in 0..=SUBSCRIBER_MESSAGES_MAX {
             broker.publish(false, &Bytes::from_static(b"c"), &Bytes::new());
         }
+
+        // This never returns unless the client was disconnected.
         client.killed().await;
     }
 }

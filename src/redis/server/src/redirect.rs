@@ -91,6 +91,8 @@ mod tests {
 
     use super::*;
 
+    /// Returns node 1's view of three nodes and one group with the slots 10 to 20. Node 3 has no cluster
+    /// port.
     fn topology(leader: Option<u64>) -> Topology {
         let spec = |id: u64| NodeSpec {
             id,

@@ -129,6 +129,8 @@ mod tests {
             panic!("expected an error")
         };
         assert!(unsupported.contains("databases"), "{unsupported}");
+
+        // At most 128 bytes are quoted, of which `'a' ` has taken four.
         let expected =
             format!("ERR unknown command 'nosuch', with args beginning with: 'a' '{}' ", "b".repeat(124));
         assert_eq!(text, expected);

@@ -255,7 +255,8 @@ mod tests {
             self.with(|buffer, deliver| buffer.announce(id.into(), id.into(), keys, deliver));
         }
 
-        /// Returns the IDs of the transactions that were delivered as a result.
+        /// Commits a transaction with one version for each announced key, in the same order. Returns the
+        /// IDs of the transactions that were delivered as a result.
         fn commit(&mut self, id: u8, versions: &[u64]) -> Vec<u8> {
             let messages = vec![Message { is_shard: false, channel: Bytes::new(), text: vec![id].into() }];
             self.with(|buffer, deliver| {
@@ -270,9 +271,15 @@ mod tests {
         node.announce(2, &["b", "c"]);
         node.announce(1, &["a", "b"]);
         node.announce(3, &["d"]);
+
+        // Transaction 2 waits for 1, which may have written `b` before it.
         assert!(node.commit(2, &[8, 1]).is_empty());
         assert_eq!(node.commit(3, &[9]), [3]);
+
+        // Transaction 4 is announced after 2 has committed, so 2 need not wait for it.
         node.announce(4, &["c"]);
+
+        // Transaction 1 wrote version 7 of `b`, and 2 wrote version 8.
         assert_eq!(node.commit(1, &[50, 7]), [1, 2]);
         assert_eq!(node.commit(4, &[2]), [4]);
         assert!(node.commit(4, &[2]).is_empty());
@@ -285,6 +292,8 @@ mod tests {
         node.announce(1, &["a"]);
         node.announce(2, &["a"]);
         assert!(node.commit(2, &[2]).is_empty());
+
+        // Transaction 2 waits for node 1, so the failure of node 3 changes nothing.
         assert!(
             node.with(|buffer, deliver| buffer.cancel_failed(2, &|sender| sender == 3, deliver)).is_empty()
         );

@@ -14,7 +14,8 @@ use super::*;
 use crate::Resp;
 use crate::limits::{RESP_IDLE_LINGER_TIMEOUT, RESP_READ_BYTES};
 
-/// Starts a listener. Returns the server, its address and a guard that stops it when dropped.
+/// Starts a listener. Returns the server, its address and a guard that stops it when dropped. The node
+/// never finishes starting, so data commands get `-LOADING`.
 async fn start_listener() -> (Resp, std::net::SocketAddr, oneshot::Sender<()>) {
     let resp = Resp::new(Config::default(), Starting::new());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -42,6 +43,9 @@ async fn client_that_reads_no_replies_is_disconnected() {
     socket.set_recv_buffer_size(RESP_READ_BYTES as u32).unwrap();
     let mut client = socket.connect(addr).await.unwrap();
     let started_at = Instant::now();
+
+    // Each `x` is an unknown command with a much longer error reply. After the first burst, the client
+    // sends one per second until a write fails, which shows that the server has disconnected it.
     let mut commands = "x\r\n".repeat(200_000);
     while client.write_all(commands.as_bytes()).await.is_ok() {
         // The clock is paused, so this returns immediately.
@@ -130,7 +134,7 @@ async fn closing_delivers_a_large_reply_to_a_slow_client_that_keeps_sending() {
     assert_eq!(received.unwrap(), REPLY_BYTES);
 }
 
-/// Returns a connection and the client's socket.
+/// Returns a connection and the client's socket. The node behind the connection never finishes starting.
 async fn connection() -> (Connection, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -145,6 +149,8 @@ async fn connection() -> (Connection, TcpStream) {
 async fn argument_buffer_grows_only_as_data_arrives() {
     let (mut connection, mut client) = connection().await;
     let mut signals = pin!(pending());
+
+    // The request announces a megabyte, but only a small part of it arrives.
     let half = [&b"*2\r\n$3\r\nGET\r\n$1000000\r\n"[..], &[b'x'; 3 * RESP_READ_BYTES]].concat();
     client.write_all(&half).await.unwrap();
     for _ in 0..half.len() {

@@ -249,6 +249,8 @@ mod tests {
 
     use crate::command_table;
 
+    /// A *logged* read goes through the Raft log, where every replica executes it, so only cheap reads
+    /// qualify.
     #[test]
     fn reads_that_cost_more_than_their_reply_are_not_logged() {
         let is_cheap = |line: &'static str| {

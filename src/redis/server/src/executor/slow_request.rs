@@ -118,6 +118,7 @@ mod tests {
             ("XREADGROUP GROUP streams c STREAMS k >", Some("k")),
             ("CACHE.GET k", Some("k")),
             ("AUTH secret", None),
+            // A misspelt `AUTH` must not reveal its password either.
             ("AHTU secret", None),
             ("MULTI;PING;GET k;EXEC", Some("k")),
             ("MULTI;SELECT 1;GET k", None),

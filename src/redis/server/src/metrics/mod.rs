@@ -202,6 +202,8 @@ mod tests {
         // The second listener samples at almost the same time as the first.
         metrics.sample_rates(start + Duration::from_millis(1));
         metrics.sample_rates(start + Duration::from_secs(2));
+
+        // The rates are commands, received bytes and sent bytes per second.
         assert_eq!(metrics.rates(), [50, 0, 0]);
         metrics.sample_rates(start + Duration::from_secs(3));
         assert_eq!(metrics.rates(), [0; 3]);

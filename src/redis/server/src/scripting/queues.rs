@@ -130,6 +130,8 @@ mod tests {
         assert_eq!(push(&mut queues, 'b', 1, &["b", "hot"]), Pushed::Queued);
         assert_eq!(push(&mut queues, 'c', 1, &["c", "hot"]), Pushed::Queued);
         assert_eq!(push(&mut queues, 'd', 1, &["d", "cold"]), Pushed::Started('d'));
+
+        // A job of another group cannot share the commit, although it has the same hot key.
         assert_eq!(push(&mut queues, 'e', 2, &["e", "hot"]), Pushed::Started('e'));
         assert_eq!(queues.next_batch(&key("a")), ['b', 'c']);
         assert_eq!(push(&mut queues, 'f', 1, &["f", "hot"]), Pushed::Queued);

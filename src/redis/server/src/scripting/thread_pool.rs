@@ -201,6 +201,9 @@ mod tests {
     async fn queued_work_waits_for_its_owners_share_and_then_needs_no_event_loop() {
         let pool = Arc::new(WorkerPool::default());
         let deadline = Instant::now() + LONG;
+
+        // A *share* is an owner's right to use one thread. `Option::take` returns it to the caller, so
+        // `kept` holds all shares of owner `a`.
         let kept = join_all((0..cores()).map(|_| pool.run(owner("a"), deadline, Option::take))).await;
         let (done, finished) = mpsc::channel();
         let mut queued = Vec::new();
@@ -209,6 +212,8 @@ mod tests {
             let run = queued.push_mut(Box::pin(pool.run(owner("a"), deadline, move |_| done.send(()))));
             assert!(run.now_or_never().is_none());
         }
+
+        // Another owner's work still runs, and its panic is reported.
         assert_eq!(
             pool.run(owner("b"), deadline, |_| panic!("seeded")).await,
             Err::<(), _>(WorkerError::Panicked)

@@ -500,7 +500,8 @@ mod tests {
             assert!(self.0.begin_access(self.1.mailbox().id, key.as_bytes(), TrackedAccess::Read));
         }
 
-        /// Returns whether the reply must be followed by an invalidation.
+        /// Finishes a read that returned the version `as_of`. Returns whether the reply must be followed by
+        /// an invalidation.
         fn finish_read(&self, key: &'static str, as_of: u64) -> bool {
             self.0.finish_access(self.1.mailbox().id, key.as_bytes(), AsOf::version(as_of))
         }
@@ -570,6 +571,9 @@ mod tests {
         let content = Content::Octets;
         let set =
             Command::Set(Set { key, value, content, expiry: Expiry::Never, condition: Condition::None });
+
+        // A cross-group transaction has two log entries. A read between them still sees the old value,
+        // whereas the transaction's own reply already has the new version.
         let between = apply_and_read(Command::Prepare(Prepare::lock(id, Txn::new(Vec::new(), vec![set]))));
         let after = apply_and_read(Command::Finish(Finish { id, commits: true }));
         let commit = [(map.change_feed().take().remove(0), (1, 2))];
@@ -613,6 +617,8 @@ mod tests {
     fn broadcast_groups_keys_by_request_and_prefix() {
         let mut client = TestClient::new(Some(vec!["a:".into(), "b:".into()]));
         let mut changes = [put("a:1", 1), put("c", 2), put("b:1", 3), put("a:2", 4), put("a:3", 5)];
+
+        // The first four changes come from one log entry, and thus from one request.
         for (_, position) in &mut changes[..4] {
             *position = (1, 1);
         }
@@ -626,6 +632,8 @@ mod tests {
         assert!(!client.finish_read("a", 1));
         client.begin_read("b");
         client.begin_read("c");
+
+        // This evicts `a` and `b`. The read of `b` is in flight, so its invalidation must follow its reply.
         client.0.set_keys_max(1);
         assert_eq!(client.invalidations(&[]), ["a"]);
         assert_eq!((client.finish_read("b", 1), client.finish_read("c", 1)), (true, false));
@@ -653,6 +661,9 @@ mod tests {
                 TrackedAccess::Read,
             );
         }
+
+        // The table may use a quarter of the client memory (`TRACKING_MEMORY_DIVISOR`), and should be
+        // nearly full.
         assert!((200_000..=1 << 18).contains(&memory.used()), "{}", memory.used());
     }
 }

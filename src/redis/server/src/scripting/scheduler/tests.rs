@@ -46,6 +46,8 @@ async fn key_limit_applies_to_scripts_but_not_to_commands() {
     let cluster = TestCluster::of(1, |config| config.log_segment = 4 << 20).await;
     let node = cluster.at(1).clone();
     let scripts = Arc::new(ScriptScheduler::new(&MemoryPlan::default()));
+
+    // More keys than `SCRIPT_KEYS_MAX`.
     let keys: Vec<Bytes> = (0..70_000).map(|number| format!("k{number}").into()).collect();
     let command = |name: &str, key: &Bytes| {
         let command = quorate_commands::planners::find(name.as_bytes()).unwrap();

@@ -100,6 +100,8 @@ async fn scripts_on_different_keys_share_a_commit_and_fail_separately() {
     let mut replies = fixture.run(jobs).await;
     assert_error(&replies.remove(7), "seeded");
     assert_eq!(replies, vec![counted(1); 19]);
+
+    // One commit for the first script, and one for the shared batch.
     assert_eq!(fixture.commits() - before, 2);
 
     // The second script on key 6 waits in that key's queue, behind the shared batch.
@@ -123,6 +125,8 @@ async fn slow_script_is_interrupted_and_the_others_commit_without_it() {
 #[tokio::test]
 async fn latched_key_delays_only_its_own_script() {
     let fixture = Fixture::start(LONG).await;
+
+    // A latch reserves a key at the leader, so that other writes to it wait.
     let latches = fixture.node().latch(&[key(9)], Instant::now() + 2 * LONG).await.unwrap();
 
     let others = async {
@@ -151,6 +155,8 @@ async fn fenced_script_changes_nothing_and_the_others_store_their_replies() {
             job.delegator = Some(Delegator { group, tag: proposal.tag(), protocol: RespVersion::Resp2 });
         }
         if let Some(fenced) = fenced {
+            // Querying the outcome of an uncommitted proposal *fences* it: the group will refuse it from
+            // now on.
             assert_eq!(proposals[fenced].recover(deadline).await.unwrap(), None);
         }
 
@@ -174,6 +180,8 @@ async fn cluster_client_cannot_use_a_key_that_another_script_has_loaded() {
 
     let mut jobs = increments(0..3);
     jobs[2] = job("return redis.call('INCR', 'k1')", 2);
+
+    // A client of the cluster port may use only the keys of its command's slot.
     jobs[2].actor.slot = Some(key(2).slot());
     let replies = fixture.run(jobs).await;
     assert_eq!(replies[..2], [counted(1), counted(1)]);
