@@ -188,6 +188,7 @@ mod tests {
         (completion, execution)
     }
 
+    /// Returns `None` while the batch is incomplete, and `Some(None)` if it ended without a result.
     fn result(completion: &Completion<u32>) -> Option<Option<u32>> {
         completion.wait().now_or_never().map(Option::<&u32>::copied)
     }
@@ -230,6 +231,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn batch_ends_at_the_earliest_of_similar_deadlines() {
         let batches = Numbers::default();
+
+        // Deadlines are similar if they differ by at most 1/64 of the first timeout
+        // (`BATCH_DEADLINE_SPREAD_DIVISOR`), here 100 ms.
         let mut first = join(&batches, 1, 6400).1.unwrap();
         let opened = [(2, 6500), (3, 6501), (4, 6300), (5, 6299), (6, 50)]
             .map(|(number, timeout_ms)| join(&batches, number, timeout_ms).1.is_some());

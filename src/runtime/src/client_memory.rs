@@ -318,6 +318,9 @@ mod tests {
         let memory = memory(10);
         let _message = memory.shared_account().charge(6 * MIB, 0);
         let [one, two, other] = [(); 3].map(|()| memory.open_account());
+
+        // The second argument is shared memory that the client keeps alive. It counts only for the order of
+        // eviction.
         let _queued = [one.charge(0, 6 * MIB), two.charge(0, 5 * MIB)];
         assert_eq!((memory.used(), memory.evicted_clients()), (6 * MIB, 0));
         let _buffer = other.charge(4 * MIB + 1, 0);

@@ -92,6 +92,9 @@ mod tests {
     #[test]
     fn burst_is_limited_to_one_second() {
         let rates = RateLimiter::default();
+
+        // Key 7 may make 100 operations per second, so each takes 10 ms of its allowance. Key 8 has no
+        // limit.
         rates.set([(7, 100)].into_iter());
         let mut now_ns = 5 * NS_PER_S;
         let count_allowed = |attempts: usize, now_ns: u64| {
@@ -102,6 +105,8 @@ mod tests {
             });
             allowed.count()
         };
+
+        // One operation is due now, and those of the next second may come early.
         assert_eq!(count_allowed(1_000, now_ns), 101);
         now_ns += NS_PER_S / 2;
         assert_eq!(count_allowed(1_000, now_ns), 50);
