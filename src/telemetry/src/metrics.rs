@@ -261,6 +261,9 @@ mod tests {
                 latency.observe(1, Duration::from_secs(60));
             });
         });
+
+        // The counts are not cumulative. They are for up to 250 µs, up to 2.5 ms, and above the last bound
+        // of 5 s.
         assert_eq!(latency.bucket_counts(), [3, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1]);
     }
 }

@@ -236,6 +236,8 @@ mod tests {
             tokio::task::yield_now().await;
             record(|stats| stats.record_access(AccessKind::Write, 1, 9));
             record(|stats| stats.timings.read_index = MS);
+
+            // A spawned task is outside the request, so its record is ignored.
             tokio::spawn(async { record(|stats| stats.group = Some(3)) }).await.unwrap();
             (protocol(), protocol().is_some())
         };

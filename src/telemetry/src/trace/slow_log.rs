@@ -357,6 +357,9 @@ mod tests {
     #[test]
     fn log_lines_are_rate_limited_and_drops_counted() {
         let mut lines = LineLimiter::default();
+
+        // The argument is the time in ms. The result is the number of lines that were dropped before this
+        // one, or `None` if this one is dropped.
         for _ in 0..SLOW_LINES_PER_SECOND_MAX {
             assert_eq!(lines.try_acquire(1_000), Some(0));
         }
