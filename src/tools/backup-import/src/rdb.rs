@@ -188,6 +188,8 @@ mod tests {
                 keys.filter(|key| key["type"] != "aux" && key["type"] != "functions").map(expected_json);
             assert_eq!(sorted(found.into_iter()), sorted(expected), "{name:?}");
         }
+
+        // The dumps must cover many encodings, so the test also fails if it finds no files.
         assert!(forms.len() >= 10, "{forms:?}");
     }
 

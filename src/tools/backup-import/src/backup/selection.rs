@@ -163,6 +163,9 @@ mod tests {
     #[test]
     fn shared_location_requires_name_for_backup_of_another_cluster() {
         let all = [backup("old", 10), backup("old", 20), backup("new", 30)];
+
+        // `count` is how many of the backups the location has, and `target_id` is the cluster to restore
+        // into. A backup's name is its time, and `None` means that the selection is refused.
         for (count, target_id, name, at_ms, expected) in [
             (2, "new", None, None, Some("20")),
             (3, "new", None, None, Some("30")),
@@ -193,6 +196,9 @@ mod tests {
     #[test]
     fn at_is_refused_only_next_to_a_backup_with_a_doubtful_time() {
         let future_ms = wall_ms() + 3_600_000;
+
+        // The times are in the order of the backups. In each list, a wrong clock has put one of them out of
+        // order.
         let ahead = [10_000, 20_000, future_ms, 40_000, 50_000];
         let behind = [10_000, 20_000, 30_000, 40_000, 35_000];
         for (times, at_ms, expected) in [
@@ -235,6 +241,7 @@ mod tests {
     #[test]
     fn time_is_utc_or_a_duration() {
         for text in ["2001-09-09T01:46:40Z", "2001-09-09T01-46-40Z"] {
+            // A time stands for the last millisecond of its second.
             assert_eq!(parse_time(text).unwrap(), 1_000_000_000_999);
         }
         assert!(parse_time("2h").unwrap() < wall_ms() - 3_600_000);

@@ -89,6 +89,8 @@ mod tests {
 
     #[test]
     fn only_expiry_times_are_moved() {
+        // `@` marks the expiry time, which is 7. The other sevens, and the keys and values named `pxat`,
+        // must stay unchanged.
         for command in [
             "PEXPIREAT 7 @",
             "SET pxat pxat PXAT @",

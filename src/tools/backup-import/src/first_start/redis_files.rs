@@ -88,6 +88,8 @@ mod tests {
 
     #[test]
     fn manifest_yields_the_base_first_and_no_replaced_files() {
+        // In Redis's manifest, type `b` is the base file, `i` an incremental file, and `h` a file that was
+        // replaced.
         let manifest =
             b"file old seq 1 type h\nfile \"a 2\" seq 2 type i startoffset 7\nfile base seq 2 type b\n";
         let paths = parse_manifest(manifest, Path::new("d")).unwrap();
