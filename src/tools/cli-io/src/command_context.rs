@@ -144,6 +144,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn progress_extends_wait_unless_timeout_is_explicit() {
         let second = Duration::from_secs(1);
+
+        // `idle_timeout` is `None` if the user has given `--timeout`. Otherwise each new progress text
+        // restarts the wait.
         for (idle_timeout, expected) in
             [(Some(3 * second), [true, true, true, false]), (None, [true, false, false, false])]
         {

@@ -78,6 +78,8 @@ fn run(reporter: &mut Reporter, seconds: std::ops::RangeInclusive<u64>, per_seco
 fn lines_are_periodic_and_a_short_phase_prints_none() {
     let (mut reporter, screen) = lines(Format::Table, Unit::Keys);
     reporter.counter.set_total(10_000);
+
+    // A line is printed every 3 s (`LINE_INTERVAL`).
     run(&mut reporter, 1..=2, 100);
     assert_eq!(screen.text(), "");
     run(&mut reporter, 3..=7, 100);
@@ -111,6 +113,8 @@ fn stalled_phase_has_no_remaining_time() {
     let (mut reporter, screen) = lines(Format::Table, Unit::Keys);
     reporter.counter.set_total(1000);
     run(&mut reporter, 1..=3, 100);
+
+    // Nothing happens for the 30 s over which the rate is averaged (`RATE_WINDOW`).
     run(&mut reporter, 4..=33, 0);
     assert_eq!(screen.text().lines().last(), Some("writing: 30% 300/1000 keys, 0.00 keys/s"));
 }
