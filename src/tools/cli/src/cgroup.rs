@@ -34,6 +34,7 @@ fn lowest_limit(membership: &str, mount: &Path) -> Option<u64> {
 mod tests {
     use super::*;
 
+    /// Returns the limit for this text of `/proc/self/cgroup` and these files below the cgroup mount.
     fn limit(membership: &str, files: &[(&str, &str)]) -> Option<u64> {
         let mount = tempfile::tempdir().unwrap();
         for (name, text) in files {
@@ -57,6 +58,8 @@ mod tests {
         let membership = "5:cpu:/x\n4:memory:/pods/a\n0::/\n";
         let file = "memory/memory.limit_in_bytes";
         assert_eq!(limit(membership, &[(file, "2048")]), Some(2048));
+
+        // This is how cgroup v1 reports that there is no limit.
         assert_eq!(limit(membership, &[(file, "9223372036854771712")]), None);
     }
 }

@@ -254,6 +254,7 @@ mod tests {
 
     #[test]
     fn automatic_database_numbers_cannot_be_chosen() {
+        // The numbers from 1024 on are assigned automatically.
         assert_eq!(numbered_database("1023"), Ok(1023));
         for refused in ["1024", "11023", "99999"] {
             assert!(numbered_database(refused).unwrap_err().to_string().contains("omit --db"), "{refused}");

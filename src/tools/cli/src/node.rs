@@ -327,6 +327,9 @@ mod tests {
             ..NodeView::default()
         };
         let nodes = [1, 2, 3, 4, 5].map(node);
+
+        // Returns the nodes to remove, or `None` if fewer active nodes than the replication factor of 3
+        // would remain.
         let leaving = |keep: &[NodeId]| {
             let keep: Vec<String> = keep.iter().map(|&id| node(id).peer).collect();
             leaving_nodes(&nodes, 3, &keep).ok()

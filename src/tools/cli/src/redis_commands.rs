@@ -113,6 +113,8 @@ mod tests {
             commands.push(format!("{} {}", arguments[0].escape_ascii(), arguments.len() - 2));
         };
         assert!(add_elements(b"k", &list, true, &mut emit));
+
+        // Each number counts the arguments after the key. Two elements fill a command.
         assert_eq!(commands, ["DEL 0", "RPUSH 2", "RPUSH 2", "RPUSH 1"]);
     }
 }

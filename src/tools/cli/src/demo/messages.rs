@@ -146,6 +146,8 @@ mod tests {
         let text = death(&plan, &killed);
         assert!(text.starts_with("node 2 stopped (signal 9); restart it with: "), "{text}");
         assert!(text.contains(" serve --id 2 "), "{text}");
+
+        // In a raw wait status, the low byte has the signal and the next byte has the exit code.
         assert_eq!(NodeExit { id: 1, status: ExitStatus::from_raw(1 << 8) }.describe(), "exit code 1");
     }
 }

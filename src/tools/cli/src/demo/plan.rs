@@ -262,6 +262,8 @@ mod tests {
     #[test]
     fn invalid_ports_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
+
+        // Each number begins a range of three ports, one for each node.
         let with = |ports| DemoPlan::new(dir.path(), None, None, ports).map(|_| ()).map_err(|f| f.title);
         assert_eq!(with([7070, 7072, 7270, 7370]), Err("The port ranges of the demo nodes overlap".into()));
         assert_eq!(with([65_534, 7170, 7270, 7370]), Err("Port out of range".into()));
@@ -274,6 +276,8 @@ mod tests {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
         let holder = TcpListener::bind(taken).unwrap();
         let dir = tempfile::tempdir().unwrap();
+
+        // Keep the other ports far from the taken one, so that no range overlaps it.
         let others = if taken.port() > 30_000 { [7170, 7270, 7370] } else { [37_170, 37_270, 37_370] };
         let [peer, resp, resp_cluster] = others;
         let ports = [taken.port(), peer, resp, resp_cluster];

@@ -154,6 +154,7 @@ mod tests {
 
     #[test]
     fn thresholds_are_exact() {
+        // The check judges the median of the sync times, which may be 20 ms.
         let ms = |ms| Ok(vec![Duration::from_millis(1), Duration::from_millis(ms), Duration::from_secs(9)]);
         assert!(sync(ms(20)).ok && !sync(ms(21)).ok);
         assert!(!sync(Err(io::Error::other("bad"))).ok);

@@ -189,6 +189,8 @@ mod tests {
         let lost = LostNode { node: 2, peers, lost };
         let args = RepairArgs { data_dir: "data".into(), ..RepairArgs::default() };
         let steps = next_steps(&lost, &args, "data.corrupt-1");
+
+        // The new id is 8, one above the highest known id.
         for expected in [
             "3.wal is corrupt at byte 512",
             "node remove 2\n",

@@ -63,9 +63,13 @@ mod tests {
         let (mut reader, writer) = io::pipe().unwrap();
         let lines = LogWriter::new(writer);
         let line = format!("{}\n", "x".repeat(200));
+
+        // Nothing reads yet, and these 2 MB exceed the pipe's capacity.
         for _ in 0..LINES {
             (&lines).write_all(line.as_bytes()).unwrap();
         }
+
+        // Free space in the pipe, so that the next line and the count of dropped lines fit.
         let mut read = vec![0; 1 << 20];
         let length = reader.read(&mut read).unwrap();
         read.truncate(length);

@@ -5,6 +5,8 @@ use quorate_api::types::{BackupState, BackupStatus, LinkView, Mismatch, NodeSpec
 
 use super::*;
 
+/// Returns a node that only just passes the checks: it uses 80% of its memory, and has as much free disk
+/// space as it uses. Its clock is at 1,000,000 ms plus its id.
 fn node(id: u64) -> NodeView {
     let http = format!("127.0.0.1:707{}", id - 1);
     let peer = format!("127.0.0.1:717{}", id - 1);
@@ -108,6 +110,8 @@ fn zone_with_a_majority_of_the_voters_is_a_problem() {
     };
     assert_only(&with_zones(["a", "a", "b"]), "zones", "zone \"a\" has at least half");
     assert_eq!(with_zones(["a", "b", "c"]), []);
+
+    // A cluster in a single zone does not expect to survive the loss of that zone.
     assert_eq!(with_zones(["a", "a", "a"]), []);
 }
 
@@ -162,6 +166,8 @@ fn each_problem_is_detected() {
             (c.nodes[2].evicts, c.nodes[2].memory_bytes) = (true, Some(used));
         }
     };
+
+    // A node that evicts keys may use 98% of its memory.
     assert_only(&problems_after(evicting(99)), "memory", "node 3 ");
     assert!(problems_after(evicting(97)).is_empty());
     assert_only(&problems_after(|c, _| c.nodes[2].repairing = vec![4]), "repair", "[4]");
@@ -180,6 +186,8 @@ fn each_problem_is_detected() {
         assert_only(&problems_after(|c, _| c.nodes[2].impaired_links = vec![link]), "links", expected);
     }
     assert_only(&problems_after(|c, _| c.nodes[2].version = "0.2.0".into()), "versions", "0.1.0 and 0.2.0");
+
+    // The clocks may differ by 1000 ms.
     assert_only(
         &problems_after(|c, _| c.nodes[2].clock_ms = Some(1_001_002)),
         "clocks",
@@ -197,6 +205,8 @@ fn expiring_certificate_is_reported() {
             }
         })
     };
+
+    // A certificate is reported once it has less than 14 days left.
     assert_eq!(with(14 * days), Vec::new());
     let found = with(14 * days - 1);
     assert_eq!(found.len(), 3);
@@ -229,6 +239,8 @@ fn down_node_is_reported_only_once() {
 
 #[test]
 fn memory_above_plan_is_reported() {
+    // The groups are empty, so 3 GiB is far above the estimate of `quorate plan`, although it is below the
+    // node's limit.
     let found = problems_after(|c, _| {
         c.nodes[1].memory_bytes = Some(3 << 30);
         c.nodes[1].memory_max_bytes = Some(64 << 30);
@@ -255,6 +267,8 @@ fn quorum_check_is_omitted_without_leader() {
 
 #[test]
 fn hints_never_need_a_missing_quorum_or_cost_one() {
+    // Returns the hint of one check while `down` of the three nodes are down. Node 1 also has another
+    // version and too little memory.
     let hint = |down: usize, check: &str| {
         let findings = findings_after(|c, groups| {
             c.nodes[0].version = "0.2.0".into();
@@ -279,6 +293,8 @@ fn hints_never_need_a_missing_quorum_or_cost_one() {
 
 #[test]
 fn merging_is_advised_only_for_surplus_automatic_groups() {
+    // `groups` counts the data groups, and `adds_groups` says whether the cluster chooses their number
+    // itself.
     let advice = |groups, nodes, adds_groups| {
         let findings = findings_after(|c, g| {
             (*g, c.nodes) = ((0..=groups).map(group).collect(), (1..=nodes).map(node).collect());

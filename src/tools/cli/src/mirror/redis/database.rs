@@ -158,6 +158,8 @@ mod tests {
 
     #[test]
     fn expiry_times_are_shifted_only_if_the_clocks_differ() {
+        // The group's time was read while the wall clock went from 1000 to 1050, so any time in that range
+        // agrees with it.
         let offsets = [900, 1000, 1020, 1050, 1200].map(|time_ms| clock_offset_ms(time_ms, &(1000..=1050)));
         assert_eq!(offsets, [100, 0, 0, 0, -150]);
     }
