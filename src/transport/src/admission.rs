@@ -147,6 +147,9 @@ mod tests {
     async fn only_old_unauthenticated_connections_are_displaced() {
         let second = Duration::from_secs(1);
         let is_closed = |signal: Displaced| signal.wait(pending()).now_or_never();
+
+        // Two connections fit, and a new one cannot be displaced (closed for another) during its first
+        // second.
         let admission = ConnectionAdmission::new(2, second);
         let (known, known_signal) = admission.admit().unwrap();
         let (idle, idle_signal) = admission.admit().unwrap();

@@ -257,6 +257,8 @@ mod tests {
         context.status.routes().add(2);
         context.status.routes().record_round_trip(2, round_trip);
         context.status.tick();
+
+        // The listener never responds, so the time that `dial` takes is its timeout.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let hop = FirstHop::direct(&silent.local_addr().unwrap().to_string());
         let started = Instant::now();

@@ -182,6 +182,9 @@ mod tests {
 
     #[test]
     fn echo_is_overdue_unless_something_explains_its_delay() {
+        // The wait begins in interval 1, the echo is sent in 2, and it is overdue 5 intervals later
+        // (`ECHO_OVERDUE_AFTER`). Only the highest rate delivers 64 KiB (`BURST_BYTES`) within that time,
+        // which restarts the wait.
         let at_rate =
             |bytes| overdue_in(|interval, seen| Observation { arrived_bytes: interval * bytes, ..seen });
         assert_eq!(
@@ -190,6 +193,9 @@ mod tests {
         );
 
         assert_eq!(overdue_in(|interval, seen| Observation { is_excused: interval <= 20, ..seen }), Some(25));
+
+        // The echo is sent one round trip later, and gets five more round trips (`BURST_ROUND_TRIPS`): 7 +
+        // 2 + 10.
         assert_eq!(overdue_in(|_, seen| Observation { round_trip: 2, ..seen }), Some(19));
     }
 

@@ -218,7 +218,9 @@ mod tests {
         assert!(!detector.health().is_quiet(), "any contact resets the count");
     }
 
-    /// Returns the number of intervals until a peer that has announced ten silent ones is suspected.
+    /// Returns the number of intervals until a peer that has announced ten silent ones is suspected. `each`
+    /// runs in every interval. It returns the round trip in intervals if calls are pending, and otherwise
+    /// `None`.
     fn intervals_until_gone(
         each: impl Fn(&FailureDetector, &TransportContext) -> Option<u32>,
     ) -> Option<u32> {
@@ -284,6 +286,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stall_notices_without_contact_count_for_a_limited_time() {
+        // Stall notices keep the peer alive for `STALL_MAX`, which is thus 100 intervals.
         let heartbeat = STALL_MAX / 100;
         let context = TransportContext::new(1, Net::Tcp, heartbeat, Tuning::default());
         let detector = FailureDetector::new();

@@ -218,6 +218,8 @@ mod tests {
         let wire = frame(b"body").to_bytes();
         let max = wire.len();
         assert!(matches!(split(&mut BytesMut::from(&wire[..]), max), Ok(Split::Frame(_))));
+
+        // Only the four bytes of the length have arrived.
         let mut start = BytesMut::from(&wire[..4]);
         assert_eq!(split(&mut start, max - 1), Err(FrameError::TooLarge { bytes: max, max: max - 1 }));
     }
@@ -226,6 +228,8 @@ mod tests {
     fn malformed_frames_are_rejected() {
         assert_eq!(split(&mut BytesMut::from(&[0, 0, 0, 0][..]), 100), Err(FrameError::TooShort));
         let mut wire = frame(b"").to_bytes().to_vec();
+
+        // The kind follows the four bytes of the length.
         wire[4] = 200;
         assert_eq!(split(&mut BytesMut::from(&wire[..]), 100), Err(FrameError::UnknownKind(200)));
     }

@@ -172,6 +172,8 @@ mod tests {
             (after + 1, Err(HandshakeError::Version { theirs: after + 1 })),
         ] {
             let mut wire = HELLO.to_bytes().to_vec();
+
+            // The version follows the eight bytes of the magic number.
             wire[8..10].copy_from_slice(&u16::to_le_bytes(theirs));
             assert_eq!(Hello::from_bytes(wire.into()), expected);
         }
@@ -203,6 +205,8 @@ mod tests {
     fn prerelease_build_is_refused_whatever_its_version() {
         for version in [1, 2, 26] {
             let mut wire = Hello { version, ..HELLO }.to_bytes().to_vec();
+
+            // The magic number of the builds before 0.1.0.
             wire[..8].copy_from_slice(b"quorate\0");
             assert_eq!(Hello::from_bytes(wire.into()), Err(HandshakeError::Magic));
         }
@@ -213,6 +217,8 @@ mod tests {
         let theirs = PROTOCOL_VERSION + 2;
         let mut wire = HELLO.to_bytes().to_vec();
         wire[8..10].copy_from_slice(&theirs.to_le_bytes());
+
+        // Only the magic number and the version remain.
         wire.truncate(10);
         assert_eq!(Hello::from_bytes(wire.clone().into()), Err(HandshakeError::Version { theirs }));
         wire[0] = b'q';
@@ -221,6 +227,7 @@ mod tests {
 
     #[test]
     fn clusters_must_be_the_same_once_both_have_one() {
+        // The arguments are the accepting node and its cluster. Cluster 0 means that a node has none yet.
         assert!(HELLO.accept(1, 77).is_ok() && HELLO.accept(1, 0).is_ok());
         assert_eq!(HELLO.accept(1, 78), Err(HandshakeError::Cluster { theirs: 77, ours: 78 }));
         assert!(Hello { cluster: 0, ..HELLO }.accept(1, 78).is_ok());

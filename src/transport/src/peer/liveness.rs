@@ -154,6 +154,8 @@ mod tests {
         let mut workers = Workers { metrics: runtime.metrics(), last_sample: Vec::new() };
         let mut await_blocked = |expected: bool| {
             let deadline = Instant::now() + Duration::from_secs(30);
+
+            // Each call compares with the previous one, so first take a fresh sample.
             workers.any_blocked();
             while workers.any_blocked() != expected {
                 assert!(Instant::now() < deadline, "never saw blocked = {expected}");
@@ -162,6 +164,8 @@ mod tests {
         };
         let (release, released) = mpsc::channel::<()>();
         let (blocking, blocked) = mpsc::channel();
+
+        // This task blocks its worker until `release` is dropped.
         runtime.spawn(async move {
             blocking.send(()).unwrap();
             released.recv().unwrap_err()

@@ -683,7 +683,8 @@ mod tests {
             mesh
         }
 
-        /// `direct` gives the round trip of a connection from one node to another, in ms.
+        /// Runs some heartbeat intervals. `direct` gives the round trip of a connection from one node to
+        /// another, in ms, or `None` if that connection fails.
         fn run(&mut self, intervals: u32, direct: impl Fn(NodeId, NodeId) -> Option<u64>) {
             for _ in 0..intervals {
                 let reports: BTreeMap<_, _> =
@@ -718,6 +719,7 @@ mod tests {
         }
     }
 
+    /// The intervals after which a broken link has been detected and its route replaced.
     const DETECTED: u32 = PROBES_MISSED_MAX + REROUTE_AFTER;
 
     fn joins(from: NodeId, to: NodeId, pair: [NodeId; 2]) -> bool {
@@ -743,6 +745,8 @@ mod tests {
     /// Regression test: nodes under valgrind kept replacing working connections.
     #[test]
     fn connection_that_delivers_is_left_only_for_a_measurably_faster_route() {
+        // The probes between nodes 1 and 2 repeat these round trips, of which `None` is lost. The
+        // connection itself keeps delivering responses.
         for (round_trips, route) in [
             ([None; 4], Route::Direct),
             ([Some(900), Some(900), Some(900), Some(5)], Route::Direct),
@@ -779,6 +783,7 @@ mod tests {
 
     #[test]
     fn only_a_link_that_is_far_slower_than_a_relay_is_avoided() {
+        // A link is slow only above 300 ms (`ROUND_TRIP_SLOW_MS`). A relay takes two of the other links.
         for (slow_ms, other_ms, route) in
             [(300, 1, Route::Direct), (600, 250, Route::Direct), (600, 1, Route::Relay(3))]
         {
@@ -795,6 +800,8 @@ mod tests {
             mesh.run(30, |from, to| Some(if from == 1 || to == 1 { own_ms } else { other_ms }));
             assert_eq!([mesh.impaired(1), mesh.impaired(2)], [impaired.clone(), impaired]);
         }
+
+        // Only the links of node 5 work.
         let mut star = Mesh::of(5);
         star.run(30, |from, to| (from == 5 || to == 5).then_some(1));
         assert_eq!((star.impaired(1), star.route(1, 2)), (vec![1, 2, 3, 4], Route::Relay(5)));

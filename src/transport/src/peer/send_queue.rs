@@ -185,6 +185,7 @@ mod tests {
     fn smaller_frames_overtake_a_fragmented_one() {
         let mut queue = SendQueue::new(10, usize::MAX);
         let numbered = |call: u64, len: usize| {
+            // The period is prime, so fragments in the wrong order would change the body.
             let body: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             PeerFrame { body: body.into(), ..frame(call, 0) }
         };
@@ -194,6 +195,8 @@ mod tests {
             queue.push_unordered(next.clone()).unwrap();
             queue.take(&mut batch, |_| true);
         }
+
+        // This call is cancelled before its first fragment is taken, so none of it may be sent.
         queue.push_unordered(frame(4, 2 * FRAGMENT_BYTES)).unwrap();
         for _ in 0..3 {
             queue.take(&mut batch, |frame| frame.call != 4);

@@ -292,7 +292,8 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
 
-    /// Returns a node whose only peer is node 1.
+    /// Returns a node whose only peer is node 1. The tests connect two of these, each of which takes the
+    /// other for node 1.
     fn node(process: u64) -> StatusExchange {
         let exchange = StatusExchange::new(2, process, HEARTBEAT);
         exchange.add(1);
@@ -318,6 +319,8 @@ mod tests {
             tokio::time::advance(Duration::from_millis(70)).await;
         }
         one.tick();
+
+        // Each direction took 20 ms. The 70 ms before the peer's own status do not count.
         assert_eq!(one.longest_round_trip_ms(), 40);
     }
 
@@ -340,6 +343,9 @@ mod tests {
     async fn either_end_can_demand_the_full_rate() {
         let (one, two) = (node(100), node(200));
         let count = |wants_full_rate| (0..30).filter_map(|_| next(&one, wants_full_rate)).count();
+
+        // The slow rate is one status in ten intervals. The first slow period has one more, which announces
+        // that rate.
         assert_eq!([count(true), count(false), count(false)], [30, 4, 3]);
         deliver(&one, next(&two, true));
         assert_eq!(count(false), 30);
@@ -350,12 +356,16 @@ mod tests {
         let one = node(100);
         let report = Bytes::from(vec![7; 1000]);
         one.publish(report.clone());
+
+        // The second process stands for a restart of the peer.
         for two in [node(200), node(300)] {
             deliver(&one, next(&two, true));
             let _lost = next(&one, true);
             deliver(&two, next(&one, true));
             assert_eq!(two.reports.borrow()[&1], report);
             deliver(&one, next(&two, true));
+
+            // The peer has acknowledged the report of 1000 bytes, so statuses no longer include it.
             assert!(next(&one, true).unwrap().len() < 200);
         }
     }
@@ -418,6 +428,9 @@ mod tests {
             tokio::time::advance(HEARTBEAT / 10).await;
             for id in 1..=4 {
                 let node = nodes.get_mut(&id).unwrap();
+
+                // Nodes 1 and 2 repeatedly pause for about 1 to 14 intervals, and run for up to about 3 in
+                // between.
                 if id <= 2 && node.next_pause <= Instant::now() {
                     node.paused_until = Instant::now() + HEARTBEAT * (12 + rng.below(130) as u32) / 10;
                     node.next_pause = node.paused_until + HEARTBEAT * (2 + rng.below(30) as u32) / 10;

@@ -123,6 +123,8 @@ mod tests {
         let [node, middle, root] = ["node", "middle", "root"].map(Party::new);
         for [a, b, c] in [[10, 20, 30], [30, 10, 20], [20, 30, 10]] {
             let all = [node.signed_by(&middle, a), middle.signed_by(&root, b), root.signed_by(&root, c)];
+
+            // The node presents the certificates before `split`, and the CA file has the others.
             for split in 1..=3 {
                 assert_eq!(of_chain(&all[..split], &all[split..]), 10, "{a} {b} {c}, split at {split}");
             }
@@ -156,6 +158,9 @@ mod tests {
     #[test]
     fn cross_signature_counts_only_while_it_is_needed() {
         let [node, new, old] = ["node", "new", "old"].map(Party::new);
+
+        // The old and the new root have signed each other. The signature that expires at 20 is needed only
+        // while the new root is not trusted.
         let presented = [
             node.signed_by(&new, 90),
             new.signed_by(&old, 20),

@@ -116,6 +116,8 @@ mod tests {
             port: Port::Resp,
             plaintext_error: RESP_PLAINTEXT_ERROR,
         };
+
+        // The client sends nothing, or only the header of a TLS handshake record.
         for prefix in [&b""[..], b"\x16\x03\x01\x02\x00"] {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -129,6 +129,8 @@ struct Received {
     unfinished: Option<Responder>,
 }
 
+/// Returns a handler that echoes calls and records those whose body is a number of eight bytes. A call with
+/// an empty body is left unfinished.
 fn record_in(received: Arc<Mutex<Received>>) -> Arc<dyn Handler> {
     Arc::new(FnHandler(move |from: CallOrigin, _, body: Bytes, responder: Responder| {
         let mut received = received.lock();

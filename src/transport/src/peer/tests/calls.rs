@@ -130,6 +130,8 @@ async fn full_queue_rejects_calls_and_cancelled_calls_are_not_sent() {
     let listener = TcpListener::bind(any_port()).await.unwrap();
     let one = start(1, echo()).await;
     one.set_peer(2, &listener.local_addr().unwrap().to_string());
+
+    // Two of these calls fit in the queue with their headers, but not three.
     let body = Bytes::from(vec![0; PEER_QUEUE_BYTES_MAX / 2 - 100]);
     // The handshake has not completed, so everything stays queued.
     let mut queued: Vec<_> =

@@ -125,6 +125,9 @@ async fn two_running_processes_are_refused_by_a_node_that_has_seen_only_one() {
     assert!(matches!(refusal, Err(CallError::Refused(_))), "{refusal:?}");
 }
 
+/// Whenever a peer connects, a node sends a numbered *challenge* on all connections of that peer. Two
+/// processes are duplicates only if each responds to a challenge that was sent after the other had
+/// connected.
 #[tokio::test]
 async fn late_response_of_a_previous_process_proves_no_duplicate() {
     let witness = member(2).await;
@@ -139,10 +142,14 @@ async fn late_response_of_a_previous_process_proves_no_duplicate() {
     // The previous process had responded to the first challenge, which was sent before the restart.
     let response = |challenge: u64| {
         let mut body = Vec::new();
+
+        // The response names a process (77) and its address.
         quorate_primitives::codec::put_value(&mut body, &(challenge, 77_u64, "previous"));
         PeerFrame::control(FrameKind::ChallengeResponse, body.into())
     };
     previous.write(response(1)).await;
+
+    // The response to this call shows that the witness has processed the frame before it.
     previous.write(PeerFrame::control(FrameKind::Call, "late".into())).await;
     while previous.read().await.unwrap().kind != FrameKind::Response {}
     assert!(!is_duplicated(1, &witness));

@@ -14,6 +14,7 @@ use super::harness::*;
 use crate::limits::PEER_QUEUE_BYTES_MAX;
 use crate::peer::options::FRAGMENT_BYTES;
 
+/// Returns a listener that `one` takes for node 2.
 async fn listener_for(one: &Transport) -> TcpListener {
     let listener = TcpListener::bind(any_port()).await.unwrap();
     one.set_peer(2, &listener.local_addr().unwrap().to_string());
@@ -66,6 +67,8 @@ async fn a_call_whose_peer_dies_is_lost_at_once() {
 async fn partly_written_call_is_lost_and_later_calls_are_not_sent() {
     let one = start(1, echo()).await;
     let listener = listener_for(&one).await;
+
+    // The body far exceeds the socket buffers, so the first call is still being written when the peer dies.
     let large = Bytes::from(vec![0; 30 << 20]);
     let die = async {
         let mut raw = Raw::welcome(&listener, 2, 0).await;
@@ -97,6 +100,9 @@ async fn keepalives_keep_an_idle_connection_open() {
     let two = start_at(2, any_port(), tuning, echo()).await;
     introduce(&one, 2, &two);
     call(&one, 2, "x").await.unwrap();
+
+    // Node 3 completes the handshake and then stays silent. Its timeout shows that the idle connection to
+    // node 2 has had enough time to expire too.
     let listener = TcpListener::bind(any_port()).await.unwrap();
     one.set_peer(3, &listener.local_addr().unwrap().to_string());
     let (result, _silent) = tokio::join!(call(&one, 3, "x"), Raw::welcome(&listener, 3, 0));
@@ -133,6 +139,8 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
     let (one, two) = pair(handler).await;
     introduce(&two, 1, &one);
     call(&two, 1, "the other way").await.unwrap();
+
+    // Another process with node 2's id, at a new address.
     let three = start(2, echo()).await;
     let moving = async {
         let _pending = calls.recv().await;
@@ -150,6 +158,8 @@ async fn a_peer_moved_or_removed_loses_its_connections() {
 async fn peer_that_reads_no_responses_is_disconnected() {
     let large = Bytes::from(vec![0; FRAGMENT_BYTES]);
     let handler = FnHandler(move |_, _, _, responder: Responder| responder.send(large.clone()));
+
+    // Rule out missing keepalives as the reason for the disconnection.
     let tuning = Tuning { keepalive: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, Arc::new(handler)).await;
     let (mut raw, _welcome) = Raw::hello(&two, HELLO).await;

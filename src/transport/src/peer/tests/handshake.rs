@@ -29,6 +29,8 @@ async fn callee_refuses_another_cluster() {
 async fn another_cluster_is_refused_by_the_caller() {
     let one = start(1, echo()).await;
     one.set_cluster(7);
+
+    // The welcome names the wrong cluster, and then the wrong node.
     for (cluster, node) in [(8, 2), (7, 3)] {
         let listener = TcpListener::bind(any_port()).await.unwrap();
         one.set_peer(2, &listener.local_addr().unwrap().to_string());
@@ -70,6 +72,7 @@ async fn cluster_mismatch_closes_an_open_connection() {
 
 #[tokio::test]
 async fn garbage_is_disconnected_without_a_response() {
+    // The timeout for the hello outlasts the test, so only the garbage can close the connection.
     let tuning = Tuning { hello: 2 * LONG, ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, echo()).await;
     let mut early_call = BytesMut::from(&PeerFrame::control(FrameKind::Call, Bytes::new()).to_bytes()[..]);
@@ -87,6 +90,8 @@ async fn garbage_is_disconnected_without_a_response() {
 #[tokio::test]
 async fn bad_magic_and_version_are_refused_with_the_reason() {
     let two = start(2, echo()).await;
+
+    // A hello has the magic number at byte 0 and the version at byte 8.
     for (byte, reason) in [(0, "not a Quorate peer"), (8, "protocol version")] {
         let mut hello = HELLO.to_bytes().to_vec();
         hello[byte] ^= 0x55;
@@ -104,6 +109,8 @@ async fn incomplete_hello_times_out() {
     let tuning = Tuning { hello: Duration::from_millis(20), ..Tuning::default() };
     let two = start_at(2, any_port(), tuning, echo()).await;
     let mut raw = Raw::dial(&two).await;
+
+    // Only half of a frame's length prefix.
     raw.stream.write_all(&[43, 0]).await.unwrap();
     assert_eq!(raw.read().await, None);
 }
@@ -111,6 +118,8 @@ async fn incomplete_hello_times_out() {
 #[tokio::test]
 async fn oversized_or_unexpected_frame_closes_the_connection() {
     let two = start(2, echo()).await;
+
+    // A frame header that announces the largest possible length.
     let too_large = Bytes::from_static(&[255; 14]);
     for bytes in [too_large, PeerFrame::control(FrameKind::Response, Bytes::new()).to_bytes()] {
         let (mut raw, response) = Raw::hello(&two, HELLO).await;

@@ -1,4 +1,5 @@
-//! Links that carry probes but not data, in virtual time.
+//! Tests of *narrow* links, which carry small probes but not data, in virtual time. A node suspects such a
+//! link when an *echo* call is overdue, and then tests it with a *burst* of full packets.
 
 use std::io;
 use std::net::SocketAddr;

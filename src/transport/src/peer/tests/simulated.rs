@@ -42,6 +42,8 @@ async fn calls_travel_over_any_network() {
     let gone = one.call_addr(&addr, 0, "seed".into(), TIMEOUT).await;
     assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
     let again = bind(2, &network).await.unwrap();
+
+    // Calls fail until node 1 has reconnected.
     while call(&one, 2, "again").await.is_err() {
         tokio::task::yield_now().await;
     }

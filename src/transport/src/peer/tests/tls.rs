@@ -177,6 +177,8 @@ async fn stalled_tls_handshake_times_out() {
     let signed = TestCa::new();
     let tuning = Tuning { hello: Duration::from_millis(50), ..Tuning::default() };
     let two = start_on(signed.node(), 2, any_port(), tuning, echo()).await;
+
+    // The client sends nothing, or only the first bytes of a TLS handshake record.
     for prefix in [&b""[..], b"\x16\x03\x01"] {
         let mut tcp = TcpStream::connect(two.local_addr()).await.unwrap();
         tcp.write_all(prefix).await.unwrap();
