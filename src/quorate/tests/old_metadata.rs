@@ -36,6 +36,7 @@ async fn batch(client: &Client, operations: Value) -> Vec<Value> {
     response["results"].as_array().unwrap().clone()
 }
 
+/// Creates 100 keys in the namespace.
 async fn fill(client: &Client, namespace: &str) {
     let set = |key: u32| json!({ "op": "set", "ns": namespace, "key": key.to_string(), "value": 1 });
     let results = batch(client, (0..100).map(set).collect()).await;
@@ -102,6 +103,9 @@ async fn batch_repeats_only_its_refused_operations_and_keeps_their_order() {
 async fn repeated_request_is_authorised_for_the_new_namespace() {
     let auth = AuthCluster::of(3).await;
     auth.as_root("PUT", "/v1/namespaces/s", "{}").await.json(200);
+
+    // The token's rule refers to the namespace that is called `s` now, and not to the one that replaces it
+    // below.
     let (_, token) = auth.token("old", &["~* +@all -@admin db=s"]).await;
     stop_following(&auth.cluster.servers[0]);
     auth.call_at(1, Some(AuthCluster::root()), "DELETE", "/v1/namespaces/s", "").await.json(200);
@@ -130,6 +134,9 @@ async fn redis_commands_are_refused_in_a_deleted_database() {
 async fn removed_limits_apply_at_no_leader_and_to_no_script() {
     let cluster = start().await;
     stop_following(&cluster.servers[2]);
+
+    // The first and the third node learn of the limits by setting them, and miss their removal at the
+    // second.
     let remove_limits = async || {
         for index in [0, 2] {
             let limits = r#"{"keys_max":3,"eviction":"lru","ttl_max_ms":60000}"#;
@@ -178,6 +185,8 @@ async fn count_and_flush_cover_the_slots_of_removed_groups() {
     let current = cluster.client(1);
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     fill(current, "default").await;
+
+    // The first node misses each removal, so its metadata still assigns slots to the removed group.
     current.delete("/v1/cluster/groups/3?wait=30s").await.json(200);
     assert_eq!(redis.call("dbsize").await, ":100");
     current.delete("/v1/cluster/groups/2?wait=30s").await.json(200);
@@ -225,5 +234,7 @@ async fn info_lists_a_database_that_the_node_has_missed() {
             .filter(|info| !info.contains("Unavailable"))
     })
     .await;
+
+    // The databases 0 to 1023 always exist, so the first named namespace gets the number 1024.
     assert!(info.contains("db1024:keys=100,"), "{info}");
 }

@@ -107,6 +107,8 @@ async fn rebalance_reports_the_wait_after_a_fourth_node_has_joined() {
     };
     assert!(rebalance().ends_with("The cluster is balanced.\n"));
 
+    // A single new node may be meant to replace another, so the cluster waits for `--replace-after` (3600 s
+    // here) before it adds groups for it.
     let _fourth = first.join(4, &flags).await;
 
     let output = rebalance();

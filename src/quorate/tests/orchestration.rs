@@ -38,6 +38,8 @@ async fn service_manager_is_notified_once_the_node_is_ready() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_node_of_a_new_cluster_does_not_block_the_service_manager() {
+    // Nothing listens at the seeds, so the node reports that it has started although it cannot become
+    // ready.
     let process = start_unit(&["--id=1", "--bootstrap-expect=3", "--seeds=127.0.0.1:1,127.0.0.1:2"]).await;
     assert_eq!(Client::new(process.http).get("/readyz").await.status, 503);
 }
@@ -47,6 +49,8 @@ async fn first_node_of_a_new_cluster_does_not_block_the_service_manager() {
 async fn sentinel_master_is_succeeded_by_the_node_that_has_run_longest() {
     let first = Process::start_with(&["--shutdown-delay=10s"]);
     first.ready().await;
+
+    // Node 3 joins before node 2, so that choosing the lowest id would give the wrong successor.
     let older = first.join(3, &[]).await;
     let _younger = first.join(2, &[]).await;
     let mut subscriber = Redis::connect(older.resp).await;
@@ -81,6 +85,8 @@ async fn node_that_was_scaled_away_returns_under_a_new_id() {
     assert!(scale_down("remove", "30s").status.success());
     assert_eq!(nodes(&client).await.len(), 3);
 
+    // The first start learns of the removal and exits. The second sets the old data aside and joins as a
+    // new node.
     fourth.start_again();
     assert_eq!(fourth.exited().await.code(), Some(1), "a supervisor must restart a node with --auto-id");
     fourth.start_again();

@@ -48,6 +48,9 @@ async fn forwarded_write_joins_the_client_trace_on_both_nodes() {
         process.terminate();
         assert_eq!(process.exited().await.code(), Some(0));
     }
+
+    // The bodies are Protobuf, which contains names as text and the trace id as 16 raw bytes, so a byte
+    // search finds them.
     let trace: Vec<u8> =
         (0..16).map(|at| u8::from_str_radix(&TRACE[2 * at..2 * at + 2], 16).unwrap()).collect();
     for (received, names) in [(&of_second, &["request"][..]), (&of_first, &["forwarded", "propose"])] {

@@ -1,4 +1,6 @@
-//! A namespace's loader obeys the origin's `Cache-Control`.
+//! Read-through: on a miss, a namespace's *loader* fetches the value from an HTTP server, the *origin*, and
+//! obeys its `Cache-Control`. A *fill lease* is the exclusive right to fetch one missing key, and is
+//! identified by a token.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -48,6 +50,8 @@ async fn uncacheable_responses_are_served_but_not_stored() {
             format!("[\"1\", \"{}\"]", next + 1)
         );
         let path = format!("/v1/raw/default/{key}");
+
+        // A value that was not stored has the version 0, which must not match this ETag and cause a 304.
         let response = cluster.client(0).send("GET", &path, &[("If-None-Match", "\"0\"")], "").await;
         assert_eq!((response.status, response.header("cache-status")), (200, "quorate; fwd=miss"));
         assert_eq!(response.body, (next + 2).to_string());
@@ -79,6 +83,9 @@ async fn full_namespace_that_fails_open_serves_every_read_from_the_origin() {
     }
     for round in 1..=3 {
         let reply = redis.call("mget a b c").await;
+
+        // Six quotation marks are three values. None was stored, so each `MGET` makes three more requests
+        // to the origin.
         assert_eq!((reply.matches('"').count(), requests.load(SeqCst)), (6, 3 * round), "{reply}");
     }
 }
@@ -91,6 +98,8 @@ async fn only_the_owner_renews_or_releases_a_fill_lease() {
         redis.call("cache.get k fill 60000").await.replace(|c: char| !c.is_ascii_digit(), "")
     };
     let revoked = token(&mut redis).await;
+
+    // Any write to the key revokes its fill lease, even a delete of a missing key.
     redis.call("del k").await;
     let current = token(&mut redis).await;
     for (token, reply) in [(&revoked, ":0"), (&current, ":1")] {
@@ -100,6 +109,8 @@ async fn only_the_owner_renews_or_releases_a_fill_lease() {
     let current = token(&mut redis).await;
     let http = cluster.client(0);
     let path = "/v1/kv/default/k";
+
+    // A fill lease lasts at most 60,000 ms (`WAIT_MS_MAX`).
     for (token, ttl_ms, status) in [(&revoked, 60_000, 412), (&current, 60_001, 422), (&current, 60_000, 204)]
     {
         let body = json!({ "op": "touch", "ttl_ms": ttl_ms }).to_string();

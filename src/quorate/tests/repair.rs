@@ -157,6 +157,9 @@ impl Nodes {
         let mut chunks: Vec<_> =
             (0..snapshot.chunks()).map(|chunk| snapshot.read_chunk(chunk).unwrap()).collect();
         let keys = chunks.last_mut().unwrap();
+
+        // A stream ID is stored as two big-endian 64-bit numbers. Byte 7 is the lowest of the first, so 5-1
+        // becomes 1-1.
         let last_id = keys.windows(16).position(|bytes| bytes == ((5_u128 << 64) | 1).to_be_bytes()).unwrap();
         keys[last_id + 7] = 1;
         for chunk in chunks.iter() {
@@ -224,6 +227,8 @@ async fn a_key_that_stops_every_replica_is_removed_as_the_runbook_describes() {
     }
     nodes.spawn_all();
     let address = nodes.suggested("--remove-key").await;
+
+    // An address is `GROUP:NAMESPACE:KEY`, with the key percent-encoded.
     assert_eq!(address, "1:0:%7Bst%7Dream");
     for node in NODES {
         eventually("no peer can help", async || {
@@ -235,6 +240,8 @@ async fn a_key_that_stops_every_replica_is_removed_as_the_runbook_describes() {
     nodes.kill_all();
 
     assert!(nodes.repair(0, &[]).1.contains(&format!("--remove-key {address}")));
+
+    // An internal key of the meta group (group 0, namespace 65535) cannot be removed.
     assert!(!nodes.repair(0, &["--remove-key", "0:65535:cluster"]).0);
     for node in NODES {
         // A valid key is never removed, even if an operator names it.
@@ -278,6 +285,9 @@ async fn a_command_that_stops_every_replica_is_skipped_as_the_runbook_describes(
         !succeeded && output.contains(&format!("{address} rpush 0/poison\n"))
     };
     assert!(replays.iter().filter(is_stopped).count() >= 2, "a majority has the entry: {replays:?}");
+
+    // An address is `GROUP:TERM:INDEX:POSITION`. This one lies before the snapshot, so it is too late to
+    // skip it.
     let (succeeded, output) = nodes.repair(0, &["--skip-command", "1:0:0:0"]);
     assert!(!succeeded && output.contains("has applied the command"), "{output}");
     for node in NODES {

@@ -106,6 +106,7 @@ fn refusal(mut command: Command) -> String {
     log
 }
 
+/// Returns an RDB file from the test data. `regular_set` has one key of that name, a set with six members.
 fn dump(name: &str) -> Vec<u8> {
     fs::read(format!("{ROOT}/cluster-tests/data/rdb/{name}.rdb")).unwrap()
 }
@@ -135,7 +136,11 @@ async fn flags_configure_the_socket_the_timeout_and_the_eviction_policy() {
     let mut reply = String::new();
     // Only the timeout ends this read.
     idle.read_to_string(&mut reply).unwrap();
+
+    // A client of the Unix socket counts as a client from 127.0.0.1.
     assert!(reply.contains(" addr=127.0.0.1:0 "), "{reply}");
+
+    // The subscriber has been idle for longer, but is exempt from the timeout.
     assert_eq!(subscriber.call("PING").await, r#"["pong", ""]"#);
 
     // The killed process leaves its socket behind.
@@ -171,6 +176,8 @@ async fn node_with_only_a_unix_socket_has_no_network_socket() {
     client.write_all(&commands.map(request).concat()).unwrap();
     assert_eq!(std::io::read_to_string(client).unwrap(), "+OK\r\n:0\r\n:1\r\n+OK\r\n+OK\r\n+OK\r\n");
 
+    // The tenth column of these tables is a socket's inode. None of the process's descriptors may refer to
+    // one of them.
     let process = Path::new("/proc").join(server.child.id().to_string());
     let tables =
         ["tcp", "tcp6", "udp", "udp6"].map(|name| fs::read_to_string(process.join("net").join(name)));
@@ -412,6 +419,7 @@ async fn saves_write_the_dump_that_a_backup_job_copies() {
     let older = fs::read(&file).unwrap();
     assert!(older.starts_with(b"REDIS0010"));
 
+    // A directory at the path of the temporary file makes every save fail.
     let in_the_way = dir.path().join("dump.rdb.tmp");
     fs::create_dir(&in_the_way).unwrap();
     assert!(background_save(&mut redis).await.contains("rdb_last_bgsave_status:err"));
@@ -432,6 +440,8 @@ async fn saves_write_the_dump_that_a_backup_job_copies() {
         assert_eq!(redis.call("DBSIZE").await, ":3");
     }
 
+    // An operator puts an old dump back, as one would to restore Redis. The node must not start and ignore
+    // it.
     fs::write(&file, older).unwrap();
     assert!(refusal(command(dir.path(), "")).contains("delete node.json, log and snapshots"));
 }

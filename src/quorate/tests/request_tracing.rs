@@ -107,6 +107,9 @@ async fn slow_write(process: &Process, delay: Duration) {
     let head = "PUT /v1/raw/default/private HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: s-1\r\nConnection: close\r\n\
                 Expect: 100-continue\r\nContent-Length: 2\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
+
+    // Wait for `HTTP/1.1 100 Continue` and its empty line, 25 bytes, so that the delay starts after the
+    // server has begun the request.
     stream.read_exact(&mut [0; 25]).await.unwrap();
     tokio::time::sleep(delay).await;
     stream.write_all(b"ab").await.unwrap();

@@ -1,4 +1,5 @@
-//! Exact restores, and the selection of a backup by time.
+//! Exact restores, which also delete what the backup does not contain, and the selection of a backup by
+//! time. The exit codes 2, 3 and 4 mean a usage error, not found, and a conflict.
 
 use serde_json::{Value, json};
 
@@ -30,6 +31,8 @@ async fn exact_restore_returns_namespace_to_backup() {
     text(&cluster, &["backup", "create", location], b"");
     let later = ["set changed 2 ex 9000", "del removed", "cache.invalidate tag user", "set added 1"];
     call_all(&mut redis, &later).await;
+
+    // `lock:hash` only has the name of a lock, so it is deleted like any other key.
     call_all(&mut redis, &["hset lock:hash f v", "select 1", "set other 1", "select 0"]).await;
     load_library(&mut redis, "kept", 2).await;
     load_library(&mut redis, "added", 3).await;
@@ -156,6 +159,9 @@ async fn no_etag_of_the_old_cluster_matches_after_a_restore_into_a_new_one() {
     }
     for path in &paths {
         let version = new.client(0).get(path).await.json(200)["version"].as_u64().unwrap();
+
+        // Versions must exceed those of the old cluster, and stay below 2^53, up to which a double
+        // represents every integer.
         assert!((newest + 1..1 << 53).contains(&version), "{path} has the version {version}");
     }
     assert_eq!(Redis::connect(new.servers[0].resp).await.call("dbsize").await, ":3");

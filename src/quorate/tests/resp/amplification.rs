@@ -6,7 +6,7 @@ use quorate_primitives::limits::REPLY_BYTES_MAX;
 use crate::support::{Cluster, Process, Redis, eventually, request};
 
 const MIB: usize = 1 << 20;
-/// This many elements of 1 MiB exceed the reply budget.
+/// This many elements of 1 MiB exceed the reply budget, `REPLY_BYTES_MAX` (65 MiB).
 const REPEATS: usize = 80;
 const OVER_BUDGET: &str = "exceeds the limit of";
 
@@ -58,7 +58,8 @@ const WORST_CALLS: &str = "
 
 const FIXTURES: [&str; 7] = ["string", "short", "hash", "list", "set", "zset", "stream"];
 
-/// Expands the brackets and the word `new` of a call.
+/// Expands the brackets and the word `new` of a call. The argument `80` is the count of the repeated
+/// arguments, and becomes `repeats`.
 fn expand(call: &str, repeats: usize, new_keys: &mut usize) -> Vec<u8> {
     let mut args = Vec::new();
     for (at, group) in call.split(['[', ']']).enumerate() {
@@ -76,6 +77,7 @@ fn expand(call: &str, repeats: usize, new_keys: &mut usize) -> Vec<u8> {
     request(&args.join(" "))
 }
 
+/// Creates the keys of `FIXTURES` in database 2.
 async fn create_fixtures(redis: &mut Redis) {
     let large = "x".repeat(MIB - 100);
     for command in [
@@ -192,6 +194,8 @@ async fn huge_replies_fail_before_they_are_built() {
     let requests = [request("SET k 1"), request("LRANGE l 0 -1").repeat(1_000)].concat();
     send_transaction(&mut redis, &requests, 1_001).await;
     let (_, errors) = redis.skip_reply().await;
+
+    // The list has 5 MB, so 13 copies fit into the reply budget.
     assert_eq!(errors.iter().filter(|error| error.contains(OVER_BUDGET)).count(), 1_000 - 13);
     assert!(server.peak_resident_bytes() < 8 * REPLY_BYTES_MAX, "{}", server.peak_resident_bytes());
 }

@@ -1,4 +1,6 @@
-//! The limit for all client buffers of a node. Most tests run a real process to measure its resident memory.
+//! The limit for all client buffers of a node, `--client-memory-max`. Above it, the clients with the
+//! largest buffers are *evicted*, which means disconnected. Most tests run a real process to measure its
+//! resident memory, and have the default limit of 96 MiB.
 
 use std::net::SocketAddr;
 
@@ -8,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::support::{Client, Cluster, Process, Redis, eventually, request};
 
-/// The resident memory that `--memory-max 128MiB` promises.
+/// The resident memory that `--memory-max 128MiB` promises: 1.25 times that, plus 256 MiB.
 const RESIDENT_BYTES_MAX: usize = 416 << 20;
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -93,6 +95,8 @@ async fn stalled_subscribers_are_disconnected() {
         recipients = redis.call(&publish).await;
         assert!(reading.read_exact(message.len()).await == message);
     }
+
+    // Only the subscriber that reads is left.
     assert_eq!(recipients, ":1");
     assert_healthy(&server, &mut redis).await;
 }
@@ -122,6 +126,8 @@ async fn large_open_transactions_are_evicted() {
     for _ in 0..12 {
         open.push(send_only(server.resp, &transaction).await);
     }
+
+    // Each transaction queues 60 MB, so only one of the twelve fits.
     wait_for_evictions(server.http, 11).await;
     assert_eq!(redis.call("EXEC").await, "[+OK]");
     assert_healthy(&server, &mut redis).await;
@@ -150,6 +156,9 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
         value.repeat(4)
     );
     let get = "GET /v1/raw/default/large HTTP/1.1\r\nHost: localhost\r\n\r\n";
+
+    // Each input has a description, an address, a number of connections, and the bytes that each of them
+    // sends.
     let inputs = [
         ("incomplete command", resp, 1, format!("*9\r\n{}", argument.repeat(4)).into_bytes()),
         ("empty arguments", resp, 1, format!("*900000\r\n{}", "$0\r\n\r\n".repeat(100_000)).into_bytes()),
@@ -194,6 +203,9 @@ async fn every_kind_of_buffer_counts_towards_the_limit() {
 async fn dropped_reply_over_http_has_an_unknown_outcome_only_for_a_write() {
     let cluster = Cluster::single_with(|config| config.client_memory_max = 3 << 20).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+
+    // The value grows to 8 MB in steps that fit into the limit of 3 MiB. A reply with all of it does not
+    // fit.
     for _ in 0..8 {
         redis.call(&format!("APPEND large {}", "v".repeat(VALUE_BYTES))).await;
     }
@@ -212,6 +224,8 @@ async fn concurrent_large_reads_wait_for_evicted_clients() {
     assert_eq!(redis.call(&format!("HSET h f {}", "v".repeat(VALUE_BYTES))).await, ":1");
     let hmget = request(&format!("HMGET h{}", " f".repeat(60)));
     let _greedy = join_all((0..20).map(|_| send_only(server.resp, &hmget))).await;
+
+    // Each reply has 60 MB, so only one of the 20 clients fits.
     wait_for_evictions(server.http, 19).await;
     assert_healthy(&server, &mut redis).await;
 }

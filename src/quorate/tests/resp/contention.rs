@@ -133,6 +133,8 @@ async fn assert_progress(cluster: Cluster, has_several_groups: bool) {
     let mut failures = Vec::new();
     for &(write, commands) in CASES {
         for command in commands {
+            // The command must reach this fraction of one writer's rate. The bound is lower if it spans
+            // groups.
             let least = if has_several_groups && command.contains("@other") { 0.1 } else { 0.2 };
             match measure(&cluster, write, command, &other).await {
                 Ok(ratio) if ratio >= least => {}

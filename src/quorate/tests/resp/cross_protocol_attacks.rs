@@ -18,6 +18,8 @@ async fn commands_inside_an_http_request_are_not_executed() {
     let cluster = Cluster::single().await;
     let host = "Host: 127.0.0.1:7270\r\n";
     let body = "Content-Type: text/plain\r\n\r\nFLUSHALL\r\nSET x 1\r\n";
+
+    // The last input begins like a TLS handshake, which a browser sends for an `https` URL.
     let sent = [
         format!("POST / HTTP/1.1\r\n{host}{body}"),
         format!("PUT / HTTP/1.1\r\n{host}{body}"),
@@ -48,5 +50,7 @@ async fn cross_protocol_attack_is_logged_once() {
     let is_match = |line: &serde_json::Value| {
         line["fields"]["message"].as_str().is_some_and(|text| text.starts_with(message))
     };
+
+    // The warning is logged at most once a minute (`RESP_WARNING_INTERVAL`).
     assert_eq!(node.log().iter().filter(|line| is_match(line)).count(), 1);
 }

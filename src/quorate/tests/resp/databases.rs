@@ -1,4 +1,5 @@
-//! Numbered databases (`SELECT`) and cross-group multi-key commands, as frameworks use them.
+//! Numbered databases (`SELECT`) and cross-group multi-key commands, as frameworks use them. The databases
+//! 0 to 1023 always exist, and a new named namespace gets the next number from 1024 on.
 
 use crate::support::{Cluster, Redis};
 
@@ -148,6 +149,8 @@ async fn new_database_can_be_selected_through_every_node_immediately() {
     let cluster = Cluster::of(3).await;
     let client = cluster.client(0);
     for database in 1024..1064_usize {
+        // The first node creates each database. The four ways to name it (see the `match`) are tried at
+        // the second node, then at the third, and so on.
         let mut redis = Redis::connect(cluster.servers[1 + database / 4 % 2].resp).await;
         expect(&mut redis, &[("SET a 1", "+OK")]).await;
         if database % 4 == 1 {

@@ -1,4 +1,8 @@
-//! Quorate's extension commands: fill leases, invalidation, idempotency keys and fenced locks.
+//! Quorate's extension commands: fill leases, invalidation, idempotency keys and fenced locks. A *fill
+//! lease* is the exclusive right to fetch one missing key. `CACHE.GET … FILL` replies `[nil, :token]` if it
+//! grants the lease, `[nil, nil]` if another client has it, and `[value, :0]` if no fetch is needed, where
+//! a nil value is a key that is known to be absent. `LOCK.ACQUIRE` replies with a fencing token, or with
+//! nil if the lock has another owner.
 
 use crate::support::{Cluster, Namespace, Redis, eventually, request};
 
@@ -239,11 +243,16 @@ async fn cluster_clients_can_route_every_command() {
         let args: Vec<&str> = command.split(' ').collect();
         let at = args.iter().position(|arg| *arg == "k").unwrap();
         let info = redis.call(&format!("COMMAND INFO {}", args[0])).await;
+
+        // `COMMAND INFO` lists the position of the first key, that of the last key, and the step between
+        // keys.
         assert!(info.contains(&format!("], :{at}, :{at}, :1, [")), "{info}");
         if args[0] != "CACHE.INVALIDATE" {
             assert_eq!(redis.call(&format!("COMMAND GETKEYS {command}")).await, "[\"k\"]");
         }
         let mut reply = redis.call(command).await;
+
+        // 7629 is the slot of `k`.
         while let Some(moved) = reply.strip_prefix("-MOVED 7629 ") {
             reply = Redis::connect(moved.parse().unwrap()).await.call(command).await;
         }

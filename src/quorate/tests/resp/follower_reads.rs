@@ -95,6 +95,9 @@ async fn mget_that_exceeds_one_response_of_its_group_is_not_torn() {
                 // On a loaded machine, the read may time out.
                 if !reply.starts_with('-') {
                     assert_eq!(values.len(), 6, "{}", values[0]);
+
+                    // `a` and `b` are written by one `MSET`, so they differ only if the parts of the read
+                    // saw different states.
                     assert_eq!(values[0], values[5]);
                 }
             }

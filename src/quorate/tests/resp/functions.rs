@@ -139,6 +139,9 @@ async fn functions_work_in_transactions_and_survive_a_restore() {
     let location = dir.path().to_str().unwrap();
     text(&cluster, &["backup", "create", location], b"");
     assert_eq!(redis.call("FUNCTION FLUSH").await, "+OK");
+
+    // The numbered databases share their libraries, so this stands in for the library of database 0. The
+    // named namespace has its own.
     redis.call("SELECT 5").await;
     replace(&mut redis, "return 3").await;
     text(&cluster, &["backup", "restore", location], b"");

@@ -63,6 +63,8 @@ async fn streamed_reply_is_unaffected_by_later_writes() {
     let mut reader = namespace.redis().await;
     reader.send(&request("LRANGE list 0 -1")).await;
     let expected = request(&elements.join(" "));
+
+    // Once the array header has arrived, the reply has begun.
     assert_eq!(reader.read_exact(5).await, b"*20\r\n");
     assert_eq!(writer.call("LSET list 19 x").await, "+OK");
     assert_eq!(writer.call("DEL list").await, ":1");
@@ -73,6 +75,9 @@ async fn streamed_reply_is_unaffected_by_later_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_client_in_a_long_queue_of_blocked_clients_gets_one_element() {
     let namespace = Namespace::new().await;
+
+    // Only `BLOCKED_CLIENTS_ACTIVE_MAX` clients of a node wait at the leader. The others queue on their own
+    // node.
     let count = 3 * BLOCKED_CLIENTS_ACTIVE_MAX;
     let mut clients = Vec::new();
     for _ in 0..count {

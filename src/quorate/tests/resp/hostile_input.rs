@@ -28,6 +28,9 @@ async fn incomplete_requests_do_not_block_other_clients() {
         redis.send(announced).await;
         silent.push(redis);
     }
+
+    // The first two inputs exceed the largest counts that a client may announce by one: `i32::MAX`
+    // arguments, and 512 MiB.
     for (bytes, text) in [
         (&b"*2147483648\r\n"[..], "invalid multibulk length"),
         (b"*2\r\n$3\r\nGET\r\n$536870913\r\n", "invalid bulk length"),
@@ -62,7 +65,9 @@ async fn oversized_transaction_is_aborted() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
-    // Empty arguments are short on the wire, but each counts towards the limit.
+    // Empty arguments are short on the wire, but each counts 64 bytes towards the limit of 65 MiB. Each
+    // command thus counts 8 MiB, and the ninth is refused. Later ones get `QUEUED`, although the
+    // transaction is aborted.
     redis.call("MULTI").await;
     redis.call("SET a 1").await;
     let many =
@@ -106,6 +111,8 @@ async fn server_command_arguments_are_limited() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     for command in ["COMMAND INFO", "COMMAND DOCS", "CONFIG GET", "CLIENT LIST ID"] {
         let args = 1 + command.split(' ').count();
+
+        // This request has exactly as many arguments as are allowed.
         let request_line = format!("{command}{}", " 1".repeat(RESP_SERVER_ARGUMENTS_MAX - args + 1));
         assert!(!redis.call(&request_line).await.starts_with('-'), "{command}");
         let name = command.split(' ').next().unwrap().to_lowercase();

@@ -115,6 +115,8 @@ async fn config_set_takes_effect() {
     assert_eq!(redis.call("SLOWLOG LEN").await, ":0");
     assert_eq!(redis.call("CONFIG SET maxmemory 10mb maxmemory-policy allkeys-lru").await, "+OK");
     let reply = redis.call("CONFIG GET maxmemory*").await;
+
+    // `maxmemory-clients` keeps its default of 96 MiB.
     assert_eq!(
         reply,
         r#"["maxmemory", "10485760", "maxmemory-clients", "100663296", "maxmemory-policy", "allkeys-lru"]"#
@@ -220,6 +222,8 @@ async fn the_version_is_the_same_everywhere_and_its_options_work() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(field(&mut redis, "server", "redis_version").await.as_deref(), Some("7.4.0"));
     assert!(redis.call("HELLO 2").await.contains(r#""version", "7.4.0""#));
+
+    // 459776 is 0x070400, the version as a number.
     for (command, reply) in [
         ("EVAL return{redis.REDIS_VERSION,redis.REDIS_VERSION_NUM} 0", r#"["7.4.0", :459776]"#),
         ("HSET h a 1 b 2", ":2"),

@@ -22,6 +22,8 @@ async fn scripts_in_a_pipeline_run_in_order_and_one_that_fails_changes_nothing()
         redis.send(&sent).await;
         for number in 0..NUMBERS {
             let reply = redis.read_reply().await;
+
+            // The scripts that have failed so far have not counted.
             let count = number - number / 10 + 1;
             match number % 10 {
                 9 => assert!(reply.starts_with("-ERR"), "{reply}"),

@@ -22,7 +22,8 @@ async fn reports_cover_the_reads_and_writes_of_all_nodes() {
             integer(&mut redis, "INCR written").await;
         }
     }
-    // The counts may have halved once.
+    // `read` has had 48 reads, and `written` 12 writes. The counts are halved every minute, which may have
+    // happened once.
     let frequency = integer(&mut redis, "OBJECT FREQ read").await;
     assert!(frequency >= 21, "{frequency}");
     assert!((5..=12).contains(&integer(&mut redis, "OBJECT FREQ written").await));
@@ -57,6 +58,8 @@ async fn preview_is_not_an_access() {
         let results =
             cluster.client(0).post("/v1/batch?preview=true", reads).await.json(200)["results"].take();
         assert!(results[0]["size"] == 5_000 && results[1]["size"] == 3, "{results}");
+
+        // `YWFh` is `aaa` in Base64.
         assert!(results[0]["preview_b64"].as_str().unwrap().starts_with("YWFh"), "{results}");
     }
     assert!(

@@ -64,6 +64,9 @@ async fn subscribers_at_all_masters_get_each_event_once() {
     for key in 0..KEYS {
         writer.call(&format!("SET {key} v")).await;
     }
+
+    // The listeners alternate between the two ports. Each one on a standalone port gets every event,
+    // but each event reaches only one of those on the cluster ports.
     for standalone in listeners.iter_mut().step_by(2) {
         for _ in 0..KEYS {
             standalone.read_reply().await;
@@ -85,6 +88,8 @@ async fn burst_reaches_a_subscriber_that_reads() {
     // Many patterns multiply the messages, so the write itself stays small.
     const KEYS: usize = 4_200;
     const PATTERNS: usize = 16;
+
+    // With the flags `K` and `E`, each write has two events, and each event matches every pattern.
     const MESSAGES: usize = KEYS * PATTERNS * 2;
     const _: () = assert!(MESSAGES > quorate_redis_server::limits::SUBSCRIBER_MESSAGES_MAX);
     let cluster = Cluster::single().await;

@@ -95,6 +95,9 @@ async fn oversized_value_is_rejected_without_disconnecting() {
 async fn oversized_command_is_rejected_without_disconnecting() {
     let cluster = Cluster::single().await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+
+    // A command may have 66 MiB and `RESP_ARGUMENTS_MAX` arguments, including its name. Each of these
+    // exceeds one limit.
     let pairs = format!(" {{a}}k {}", "v".repeat(1 << 20)).repeat(67);
     let keys = " k".repeat(RESP_ARGUMENTS_MAX);
     for long in [format!("MSET{pairs}"), format!("DEL{keys}")] {

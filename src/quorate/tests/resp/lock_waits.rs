@@ -17,7 +17,8 @@ async fn with_owner() -> (Cluster, Redis, String) {
     (cluster, owner, token)
 }
 
-/// Waits for a client whose line in `CLIENT LIST` contains `text`, and returns its id.
+/// Waits for a client whose line in `CLIENT LIST` contains `text`, and returns its id. A blocked client has
+/// `flags=b`.
 async fn await_client(cluster: &Cluster, text: &str) -> String {
     let find = async || {
         let list = Redis::connect(cluster.servers[0].resp).await.call("CLIENT LIST").await;
@@ -75,6 +76,8 @@ async fn wait_ends_with_the_connection() {
     }
 
     assert_nothing_is_taken(&mut owner, &token).await;
+
+    // Each of the six connections has executed the commands before its wait, and none after it.
     assert_eq!(owner.call("MGET before behind").await, "[\"6\", nil]");
     cluster.stop().await;
 }
@@ -153,6 +156,7 @@ async fn redis_command_over_http_waits_until_its_client_leaves() {
         let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(request.as_bytes()).await.unwrap();
 
+        // A command over HTTP is listed as a client without a local address.
         let id = await_client(&cluster, "laddr=0.0.0.0:0").await;
         drop(stream);
         await_departure(&cluster, &id).await;

@@ -1,4 +1,6 @@
-//! Pipelines while one group is down, and another one has its quorum.
+//! Pipelines while one group is down, and another one has its quorum. Some client libraries repeat a whole
+//! pipeline if one command fails. A pipeline that writes and needs the lost group is therefore refused with
+//! `LOADING` before any of its writes is applied.
 
 use quorate_primitives::key::Key;
 
@@ -24,7 +26,8 @@ impl Client {
     }
 }
 
-/// Group 1 has the voters 1, 2 and 3, and group 2 has 2, 3 and 4. The client uses node 2.
+/// Kills the nodes 1 and 3, so that only group 1 loses its quorum: it has the voters 1, 2 and 3, and group
+/// 2 has 2, 3 and 4. The client uses node 2.
 async fn without_first_group() -> (Cluster, Client) {
     let mut cluster = Cluster::of_with(5, |config| {
         config.groups = 2;

@@ -1,4 +1,5 @@
-//! Server commands with many arguments.
+//! Server commands with many arguments. The lists of 1,500 exceed `RESP_SERVER_ARGUMENTS_MAX`, which must
+//! not apply to these commands.
 
 use crate::support::{Cluster, Redis, request};
 

@@ -36,6 +36,8 @@ async fn idle(addr: std::net::SocketAddr, number: usize) -> TcpStream {
 #[ignore = "needs more than 1,024 open files"]
 async fn ten_thousand_idle_connections_use_little_memory() {
     let first = 100;
+
+    // This stays just below the default limit of 10,000 connections.
     let all = 9_990;
     allow_connections(all);
     let server = Process::start();
@@ -52,6 +54,9 @@ async fn ten_thousand_idle_connections_use_little_memory() {
     let each = server.resident_bytes().saturating_sub(before) / (all - first);
     assert!(each <= IDLE_BYTES_MAX, "{each} bytes for each of {all} connections");
     assert_eq!(redis.call("GET a").await, "\"1\"");
+
+    // Connections with an even number have stopped in the middle of `ECHO half!`, and can still complete
+    // it.
     for stream in streams.iter_mut().step_by(500) {
         stream.write_all(b"f!\r\n").await.unwrap();
         let mut reply = [0; 11];

@@ -29,7 +29,8 @@ async fn receive(mut redis: Redis) -> Subscription {
     subscription
 }
 
-/// Sends `command`, with a new message in place of `{}`, and records that message.
+/// Sends `command`, with a new message in place of `{}`, and records that message. Its time is 1 and that
+/// of every subscription is 0, so that the checker expects the message at every subscriber.
 async fn publish(redis: &mut Redis, published: &mut Vec<Published>, command: &str) {
     let message = format!("m{}", published.len());
     let reply = redis.call(&command.replace("{}", &message)).await;
@@ -117,6 +118,8 @@ async fn keyspace_events_arrive_exactly_once_while_leaders_change() {
                     cluster.http(AuthCluster::root(), "PUT", &path, body).await.json(200);
                 }
             });
+
+            // Keep writing until all leadership transfers have finished.
             while futures_util::FutureExt::now_or_never(&mut transfers).is_none() {
                 // Events are ordered within a group, so the keys share a slot.
                 publish(&mut writer, &mut published, "SET {t}{} v").await;

@@ -38,6 +38,8 @@ async fn increment_and_publish(redis: &mut Redis, writer: Writer, name: &str) ->
     }
     let reply = redis.call("EXEC").await;
     let replies: Vec<&str> = reply.trim_matches(['[', ']']).split(", ").collect();
+
+    // `PUBLISH` reaches the subscriber on each of the three nodes.
     assert_eq!(replies.get(1), Some(&":3"), "{reply}");
     replies[0][1..].parse().expect(&reply)
 }
@@ -67,6 +69,9 @@ async fn check_order(writers: &[Writer]) {
     assert_eq!(committed.len(), WRITERS * ROUNDS);
 
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+
+    // The connection changes its own watched key, so this transaction aborts, and its message must not
+    // arrive.
     for command in ["WATCH counter", "INCR counter", "MULTI", "INCR counter", "PUBLISH news aborted"] {
         redis.call(command).await;
     }

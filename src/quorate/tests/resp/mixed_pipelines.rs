@@ -1,4 +1,5 @@
-//! Pipelines in which reads and transactions share a log entry with writes.
+//! Pipelines in which reads and transactions share a log entry with writes. A read that goes through the
+//! Raft log in this way is called *logged*.
 
 use std::net::SocketAddr;
 
@@ -158,6 +159,9 @@ async fn reads_of_large_values_are_not_logged() {
     let cluster = Cluster::single().await;
     let server = &cluster.servers[0];
     let mut redis = Redis::connect(server.resp).await;
+
+    // A logged read may return values of up to 16 KiB, and 128 KiB in all. `large` exceeds the first limit,
+    // and 20 times `medium` the second.
     assert_eq!(redis.call("SETRANGE large 19999 x").await, ":20000");
     assert_eq!(redis.call("SETRANGE medium 9999 x").await, ":10000");
     let many = format!("MGET{}", " medium".repeat(20));

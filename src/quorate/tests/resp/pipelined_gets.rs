@@ -49,7 +49,11 @@ async fn pipelined_gets_are_correct_on_every_node_and_consistency_level() {
 async fn commands_between_gets_take_effect() {
     let namespace = Namespace::new().await;
     let mut redis = namespace.redis().await;
+
+    // This key is one byte longer than `KEY_BYTES_MAX`.
     let long = format!("GET {}", "k".repeat(65_537));
+
+    // Each command has the beginning of its reply, or an empty string if it gets none.
     let script = [
         ("GET b", "nil"),
         ("SET b 2", "+OK"),

@@ -50,6 +50,9 @@ async fn pipelined_read_sees_the_preceding_write() {
     let mut redis = namespace.redis().await;
     // Each read follows both a fast-path `SET` and a general one.
     let writes = ["SET a #", "SET a # GET"];
+
+    // `#` stands for a value that is new for each pair. The values start at 10, so that `STRLEN` is always
+    // 2.
     let script = || (10..).zip(READS.iter().flat_map(|read| writes.map(|write| (write, read))));
     let command = |text: &str, value: i32| request(&text.replace('#', &value.to_string()));
     let bytes = script().flat_map(|(value, (write, read))| [command(write, value), command(read.0, value)]);

@@ -53,6 +53,7 @@ async fn commands_without_a_quorum_get_loading_and_connections_can_be_set_up() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
 async fn both_protocols_wait_for_the_configured_request_timeout() {
+    // The request timeout is 5 s by default, and 7 s here.
     const ABOVE_DEFAULT: Duration = Duration::from_secs(6);
     let mut cluster =
         Cluster::of_with(2, |config| (config.groups, config.request_timeout) = (1, 7_000)).await;

@@ -26,6 +26,8 @@ async fn client_is_redirected_to_the_leader() {
     let mut redis = Redis::connect(cluster.servers[other].resp_cluster).await;
     let moved = redis.call("SET user Ann").await;
     let leads = cluster.servers[leader].resp_cluster;
+
+    // 5474 is the slot of `user`.
     assert_eq!(moved, format!("-MOVED 5474 {leads}"));
     let mut there = Redis::connect(moved.rsplit(' ').next().unwrap().parse::<SocketAddr>().unwrap()).await;
     assert_eq!(there.call("SET user Ann").await, "+OK");
@@ -111,6 +113,8 @@ async fn killed_node_is_reported_as_failed_and_loses_its_slots() {
     eventually("the node is reported as failed", || async {
         let line = line().await;
         let fields: Vec<&str> = line.split(' ').collect();
+
+        // These fields are the flags, the id of the node's master, and the state of the link.
         (fields[2] == "slave,fail" && fields[3] != "-" && fields[7] == "disconnected").then_some(())
     })
     .await;
@@ -139,6 +143,8 @@ async fn all_nodes_report_the_same_topology() {
         })
         .await;
         let id = redis.call("CLUSTER MYID").await;
+
+        // An id has 40 characters, and the test client adds quotation marks.
         assert_eq!(id.len(), 42);
         let nodes = redis.call("CLUSTER NODES").await;
         let mine = format!("{} {}@", id.trim_matches('"'), server.resp_cluster);

@@ -39,6 +39,8 @@ async fn acknowledged_writes_are_visible_on_every_node() {
 async fn wait_counts_no_replica_for_an_async_acknowledgement() {
     let cluster = Cluster::of(3).await;
     cluster.client(0).put("/v1/namespaces/default", r#"{"replication_mode":"async"}"#).await.json(200);
+
+    // The first write after a pause is never acknowledged asynchronously, so send several.
     let write_and_wait = async |redis: &mut Redis| {
         for _ in 0..5 {
             assert_eq!(redis.call("SET k v").await, "+OK");
@@ -53,6 +55,8 @@ async fn wait_counts_no_replica_for_an_async_acknowledgement() {
     assert_eq!(redis.call("WAIT 1 0").await, ":0", "the write may still have been lost");
     assert_eq!(redis.call("GET k").await, "\"v\"");
     assert_eq!(redis.call("WAIT 1 0").await, ":0", "a read does not repeat the write");
+
+    // The writes of a connection that has called `WAIT` are no longer acknowledged asynchronously.
     assert!([":1", ":2"].contains(&write_and_wait(&mut redis).await.as_str()));
 }
 

@@ -63,6 +63,7 @@ async fn scripts_call_server_commands_without_the_noscript_flag() {
     let refused = eval(&mut redis, "return redis.call('CONFIG', 'GET', 'port')").await;
     assert!(refused.starts_with("-ERR This Redis command is not allowed from script"), "{refused}");
 
+    // This is the SHA-1 of `return 1`.
     let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     redis.call("MULTI").await;
     redis.call_args(&["SCRIPT", "LOAD", "return 1"]).await;
@@ -101,6 +102,8 @@ async fn full_node_runs_the_scripts_that_redis_runs_up_to_a_ceiling() {
     );
     let cross_group = "#!lua flags=allow-oom\nreturn redis.call('MSET', 'a', 1, 'b', 2, 'c', 3, 'd', 4)";
     assert_eq!(redis.call_args(&["EVAL", cross_group, "4", "a", "b", "c", "d"]).await, "+OK");
+
+    // Even `allow-oom` scripts are refused once the node exceeds its limit by an eighth.
     count = 0;
     while !redis.call_args(&["EVAL", allowed, "1", &format!("{{a}}n{count}")]).await.starts_with("-OOM") {
         count += 1;

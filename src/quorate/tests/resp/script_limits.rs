@@ -2,6 +2,7 @@
 
 use crate::support::{Cluster, Namespace, Redis};
 
+/// The number in these errors is `REPLY_BYTES_MAX`, 65 MiB.
 const REPLY_TOO_LARGE: &str = "reply exceeds the limit of 68157440 bytes";
 const WRITES_TOO_LARGE: &str = "-ERR writes and messages exceed the limit of 68157440 bytes";
 const TOO_SLOW: &str = "execution exceeded the time limit of 3 seconds";
@@ -126,6 +127,7 @@ async fn no_script_text_bypasses_command_checks() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
 async fn time_limit_covers_the_whole_transaction() {
+    // Test clusters raise the time limit of scripts. `None` restores the real one of 3 s.
     let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     redis.call("MULTI").await;
@@ -195,6 +197,8 @@ async fn scripts_handle_more_elements_than_the_lua_stack() {
     );
     assert_eq!(redis.call_args(&[&["EVAL", "return #ARGV", "0"], &pairs[..]].concat()).await, ":20000");
     let push = "return redis.call('RPUSH', 'l', unpack(ARGV))";
+
+    // Lua's `unpack` is limited by a stack of 8,000 values.
     assert_eq!(redis.call_args(&[&["EVAL", push, "0"], &pairs[..7_999]].concat()).await, ":7999");
     let numbers =
         "redis.call('RPUSH', 'n', 1, 0.1, 1e17, -2.5e-7, 2^53) return redis.call('LRANGE', 'n', 0, -1)";
@@ -211,6 +215,9 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
         eval(&mut redis, &format!("return {{err = 'CODE{number} text'}}")).await;
     }
     let statistics = redis.call("INFO errorstats").await;
+
+    // At most 128 codes are listed: `ERR` and 127 of the 200. The other 73 and the overlong code count as
+    // `ERR`.
     assert_eq!(statistics.matches("errorstat_").count(), 128, "{statistics:.300}");
     assert!(statistics.contains("errorstat_ERR:count=74"), "{statistics:.300}");
     cluster.stop().await;
@@ -220,6 +227,8 @@ async fn error_codes_of_scripts_do_not_grow_the_statistics() {
 async fn scripts_read_keys_with_the_largest_ttl() {
     let namespace = Namespace::new().await;
     let mut redis = namespace.redis().await;
+
+    // The TTL is 2^62 ms.
     assert_eq!(redis.call("SET k v PX 4611686018427387904").await, "+OK");
     assert_eq!(redis.call_args(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]).await, "\"v\"");
     assert!(redis.call("XREADGROUP GROUP g c STREAMS k >").await.starts_with("-WRONGTYPE"));

@@ -1,4 +1,5 @@
-//! Concurrent scripts on different keys, which share frames and commits but not their failures.
+//! Concurrent scripts on different keys, which share commits and the frames that forward them to the
+//! leader, but not their failures.
 
 use std::cell::Cell;
 
@@ -34,6 +35,8 @@ async fn count_until(mut redis: Redis, key: String, is_done: impl Fn(usize) -> b
 #[ignore = "slow: over a second of CPU time"]
 async fn scripts_on_different_keys_execute_exactly_once_when_the_leader_is_killed() {
     let (mut cluster, leader) = start().await;
+
+    // The first client that is halfway through its 30 calls takes the leader out of the cell and kills it.
     let leader = Cell::new(Some(cluster.servers.remove(leader)));
 
     let clients = (0..24).map(async |client| {
@@ -61,8 +64,8 @@ async fn slow_and_large_responses_do_not_delay_the_others_in_their_frame() {
     let large = "return {redis.call('INCR', KEYS[1]), ('x'):rep(1e5)}";
 
     for round in 1..=5 {
-        // The slow script loops until the key `done` exists, which is written only after all other scripts
-        // have replied.
+        // The slow script loops until there are eight keys: those of the seven other scripts, and `done`,
+        // which is written only after they have replied.
         assert_eq!(control.call("FLUSHDB").await, "+OK");
         let slow = format!("while redis.call('DBSIZE') < 8 do end {INCREMENT}");
         let mut calls = Vec::new();

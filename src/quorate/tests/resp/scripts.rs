@@ -257,6 +257,7 @@ async fn transaction_can_contain_scripts() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: over a second of CPU time"]
 async fn hostile_scripts_fail_without_affecting_the_node() {
+    // Test clusters raise the time limit of scripts. `None` restores the real one of 3 s.
     let cluster = Cluster::single_with(|config| config.script_timeout = None).await;
     let addr = cluster.servers[0].resp;
     let endless = eval(&mut Redis::connect(addr).await, "local t = {} t[1] = t return t", &[], &[]).await;
@@ -300,6 +301,8 @@ async fn hostile_scripts_fail_without_affecting_the_node() {
     for script in hostile {
         script.await.unwrap();
     }
+
+    // Only `plain` exists, so no hostile script has left a write behind.
     assert_eq!(redis.call("DBSIZE").await, ":1");
     for out in ["io", "debug", "package", "require", "loadfile", "dofile", "module", "newproxy", "print"] {
         let reply = eval(&mut redis, &format!("return {out}"), &[], &[]).await;

@@ -61,6 +61,9 @@ async fn expect_other_nodes_as_replicas(servers: &[Server], master: usize) {
     for (index, server) in servers.iter().enumerate() {
         assert_eq!(replicas.contains(&format!("\"{}\"", server.resp)), index != master, "{replicas}");
     }
+
+    // ioredis rejects a node whose role is not the one that it has requested, so its bare `INFO` reports no
+    // role.
     assert!(!redis.call("INFO").await.contains("role:"));
     assert!(redis.call("INFO replication").await.contains("role:master"));
 }
@@ -136,6 +139,7 @@ async fn killed_master_is_replaced_and_a_minority_names_no_master() {
         expect_switch(subscriber, old, new).await;
     }
 
+    // Kill the other one of the two remaining nodes, which leaves the new master alone.
     cluster.servers.remove(1 - index).kill();
     eventually("the minority names no master", async || {
         (call(new, GET_ADDRESS).await == "nil").then_some(())

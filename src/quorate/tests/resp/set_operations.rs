@@ -7,6 +7,8 @@ use crate::support::{Cluster, Redis, request};
 /// The keys share a group if they have a hash tag, and mostly do not otherwise.
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_of_any_cost_keep_their_place_in_a_pipeline() {
+    // An operation on a set with this many members is too expensive for the log, and runs on a worker
+    // thread.
     const LARGE: usize = COMMAND_WORK_BYTES_MAX / MEMBER_WORK_BYTES + 1;
     let cluster = Cluster::of(3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
@@ -36,6 +38,9 @@ async fn stores_of_any_cost_keep_their_place_in_a_pipeline() {
 async fn command_that_repeats_a_large_source_too_often_is_rejected() {
     let cluster = Cluster::of(1).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
+
+    // Repeated sources may add up to 130 MiB (`SCRIPT_REPEATED_SOURCE_BYTES_MAX`), which 200 times 1 MB
+    // exceeds.
     let bitop = |sources: usize| format!("BITOP OR {{t}}to{}", " {t}from".repeat(sources));
     let steps = [
         ("SETRANGE {t}from 999999 x".to_owned(), ":1000000"),

@@ -27,6 +27,8 @@ fn key(name: &str) -> Key {
     Key::new(0, name.as_bytes()).unwrap()
 }
 
+/// Returns the first phase of a two-phase commit, which locks the command's keys. Without participants, the
+/// transaction is only a lock and never commits.
 fn prepare(id: u128, participants: &[u32], command: Command) -> Command {
     let lock = Prepare::lock(TxnId(id), Txn::new(Vec::new(), vec![command]));
     Command::Prepare(Prepare { participants: participants.to_vec(), ..lock })
@@ -84,6 +86,9 @@ async fn overlapping_read_locks_starve_neither_tag_invalidations_nor_imports() {
             let next = Batch::new(&[reader(3, name)]);
             replica.latches().await_keys(&next).now_or_never().is_some()
         };
+
+        // While the command waits, no new reader may lock its key. Otherwise overlapping readers could keep
+        // it waiting forever.
         assert!(!may_lock("a") && may_lock("other"), "{command:?}");
         apply(&replica, finish(id, false)).await;
         let tickets = waiting.await.unwrap();
@@ -111,6 +116,8 @@ async fn backup_never_has_a_write_without_the_one_before_it() {
         for server in cluster.servers.iter().cycle().take(12) {
             let (_, values) = backup(&server.node, None).await;
             let [a, b, c] = ["a", "b", "c"].map(|name| values[&key(name)]);
+
+            // The writer increments `a`, `b` and `c` in this order, so only these states have ever existed.
             assert!(a >= b && b >= c && c + 1 >= a, "{a}, {b}, {c}");
         }
         is_done.set(true);
@@ -124,6 +131,8 @@ async fn pause_ends_automatically_and_a_later_write_fails_the_checkpoint() {
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("SET a 0").await, "+OK");
     let replica = cluster.servers[0].node.storage().replica(1).unwrap();
+
+    // A backup pauses the log to take its checkpoint. The first argument identifies the pause.
     let index = replica.pause_log(1, LONG).await.unwrap();
     redis.send(&request("SET a 1")).await;
     eventually("the write waits", async || (replica.proposals_queued() > 0).then_some(())).await;
@@ -153,6 +162,8 @@ async fn backup_has_a_transaction_once_all_its_groups_have_prepared() {
     };
     apply(&first, share("b")).await;
     let (full, values) = backup(node, None).await;
+
+    // Only one group has prepared, so the backup has just the two source keys.
     assert_eq!(values.len(), 2, "{values:?}");
     // The incremental backups need `b`, although its version was reserved before the full backup.
     let written = BTreeMap::from([(key("b"), 1), (key("c"), 1)]);
@@ -216,12 +227,17 @@ async fn delete_that_is_too_large_for_a_transaction_succeeds() {
     let cluster = Cluster::with_groups(1, 3).await;
     let mut redis = Redis::connect(cluster.servers[0].resp).await;
     assert_eq!(redis.call("MSET a 1 b 1").await, "+OK");
+
+    // The command names more keys than `ATOMIC_DELETE_KEYS_MAX`, so it is executed in parts.
     assert_eq!(redis.call(&format!("DEL a{} b", " c".repeat(100_000))).await, ":2");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wait_counts_the_followers_in_every_written_group() {
     let cluster = Cluster::with_groups(3, 3).await;
+
+    // Group 1, which has the key `b`, is left with one follower. `WAIT` reports the written group with the
+    // fewest.
     cluster.client(0).delete("/v1/cluster/groups/1/voters/3?wait=30s").await.json(200);
     let pipelines: [&[&str]; 5] = [
         &["SET a 1", "SET b 1", "SET c 1"],
@@ -247,6 +263,8 @@ async fn group_with_one_voter_has_no_followers_at_any_node() {
         cluster.client(0).delete(&format!("/v1/cluster/groups/1/voters/{node}?wait=30s")).await.json(200);
     }
     let node = &cluster.servers[0].node;
+
+    // A learner receives the writes, but must not be counted.
     let added = node.membership().change_group(1, GroupChange::AddLearner(2)).await.unwrap();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     assert_eq!(node.operations().wait(&added.id, deadline).await.unwrap().state, OperationState::Done);

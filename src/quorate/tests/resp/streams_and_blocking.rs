@@ -90,6 +90,8 @@ async fn moving_the_only_element_within_a_key_keeps_the_ttl() {
             let reply = redis.call(command).await;
             assert!(!reply.starts_with('-'), "{command}: {reply}");
         }
+
+        // `PERSIST` returns 1 only if the key still has a TTL.
         assert_eq!(redis.call(&format!("PERSIST {key}")).await, ":1", "{commands:?}");
         assert_eq!(redis.call(&format!("SORT {key} ALPHA")).await, "[\"a\"]", "{commands:?}");
     }

@@ -32,6 +32,8 @@ async fn client_receives_invalidations_for_keys_it_has_read() {
     }
     assert_eq!(reader.call("get a").await, "\"1\"");
     assert_eq!(reader.call("mget b nosuch").await, "[\"1\", nil]");
+
+    // The reader has not read `c`, so this write must cause no message before those below.
     writer.call("set c 2").await;
     for (change, key) in [("set a 2", "a"), ("del b", "b"), ("lpush nosuch x", "nosuch")] {
         writer.call(change).await;
@@ -185,6 +187,9 @@ async fn client_of_a_node_that_misses_a_group_does_not_keep_a_stale_key() {
     let node = &cluster.servers[0].node;
     let mut reader = tracking(&cluster, 0, "").await;
     assert_eq!(reader.call("get a").await, "nil");
+
+    // Give the node a copy of the cluster metadata that lacks the group of `a`, as if it had not learned of
+    // that group yet.
     let mut older = (*node.requests().router.metadata().unwrap()).clone();
     older.groups.remove(&node.group_of(&Key::new(0, b"a").unwrap()).unwrap());
     node.requests().router.replace_metadata(&older);

@@ -9,6 +9,8 @@ use tokio::net::TcpStream;
 
 use crate::support::{AuthCluster, Client, GROUP_COUNTS, Redis, ThreeNodes, eventually, request};
 
+/// The nodes' limit of open files. Half is reserved for storage and peers, and HTTP gets an eighth of the
+/// rest, which leaves 448 connections for the Redis port.
 const OPEN_FILES: u64 = 1024;
 
 async fn connect_many(address: SocketAddr, count: usize) -> Vec<TcpStream> {
@@ -33,8 +35,8 @@ async fn check_connection_limit(cluster: &ThreeNodes) {
     assert_eq!(refusal, b"-ERR max number of clients reached\r\n");
 }
 
-/// Writes several megabytes, and returns the first reply that is an error. `None` stands for a closed
-/// connection.
+/// Writes 6 MiB, which is more than a log segment has in tests, so the nodes must move on to another
+/// segment file. Returns the first reply that is an error. `None` stands for a closed connection.
 async fn fill_segment(redis: &mut Redis) -> Result<(), Option<String>> {
     for index in 0..6 {
         redis.send(&request(&format!("SET k{index} {}", "v".repeat(1 << 20)))).await;
@@ -102,6 +104,8 @@ async fn node_without_free_descriptors_continues_when_it_has_some_again() {
                 prlimit(Some(node.pid()), Resource::Nofile, limit).unwrap();
             }
         };
+
+        // With a limit of 3, the nodes keep their open files but can open no new one.
         set_limit(3);
         let failure = loop {
             if let Err(failure) = fill_segment(&mut redis).await {
@@ -138,6 +142,9 @@ async fn commands_are_executed_although_their_client_has_left() {
             (is_done && redis.call("CLIENT LIST").await.matches("id=").count() == 1).then_some(())
         })
         .await;
+
+        // A blocking pop takes nothing for a client that has left, and the commands after it are not
+        // executed.
         assert_eq!([redis.call("LLEN jobs").await, redis.call("EXISTS after").await], [":1", ":0"]);
         cluster.check_agreement_and_restart(&["GET n"]).await;
     }
@@ -178,6 +185,8 @@ async fn no_token_can_take_all_connections() {
                 refusal => break refusal,
             }
         };
+
+        // A user may have at most 16/17 of the port's 40 connections.
         assert!(refusal.contains("this user has 37 connections"), "{refusal}");
         assert_eq!(cluster.redis_as(1, &other).await.call("INCR n").await, ":1");
         cluster.check_agreement_and_restart(&["GET n"]).await;

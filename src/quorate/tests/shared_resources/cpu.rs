@@ -23,7 +23,9 @@ async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
     for groups in GROUP_COUNTS {
         let cluster = ThreeNodes::start(groups, &[]).await;
         let mut redis = cluster.redis(1).await;
-        // One search is estimated at 5 MB, although it compares only a few bytes of each element.
+        // A transaction may do about 32 MiB of estimated work in the log, and otherwise runs outside it,
+        // like a script. One search is estimated at 5 MB, although it compares only a few bytes of each
+        // element.
         let elements = vec!["e".repeat(1_000); 1_000].join(" ");
         for _ in 0..5 {
             redis.call(&format!("RPUSH long {elements}")).await;
@@ -35,6 +37,8 @@ async fn repeated_searches_leave_the_log_or_continue_in_its_next_entry() {
         let reply = transaction(&mut redis, &["RPUSH l y"], "LPOS l x", 20_000).await;
         assert!(reply.starts_with("-EXECABORT") && reply.contains("time limit"), "{reply:.200}");
 
+        // A log entry has a budget of work too, so these searches spread over several entries, and must
+        // keep their order.
         let round = ["LINSERT l BEFORE x z", "INCR a", "INCR b"].map(str::to_owned);
         let commands: Vec<String> = round.iter().cycle().take(3 * 25).cloned().collect();
         let expected = (2..27).flat_map(|count| [":-1".to_owned(), format!(":{count}"), format!(":{count}")]);
@@ -61,6 +65,8 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
             let mut stream = TcpStream::connect(cluster.nodes[0].resp).await.unwrap();
             let login = [format!("AUTH {}", AuthCluster::root()), format!("CLIENT SETNAME {name}")];
             stream.write_all(&login.map(|command| request(&command)).concat()).await.unwrap();
+
+            // Read the two `+OK` replies.
             stream.read_exact(&mut [0; 10]).await.unwrap();
             stream
                 .write_all(&[request(&intersect(150)).repeat(10), request(&format!("INCR {name}"))].concat())
@@ -69,6 +75,8 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
             readers.push(stream);
         }
         redis.send(&request("GET large")).await;
+
+        // The size includes 12 bytes of RESP framing.
         assert_eq!(redis.skip_reply().await, (3_000_013, Vec::new()));
 
         // A client that only closes its sending side must still get its reply.
@@ -85,6 +93,8 @@ async fn heavy_reads_share_the_pool_and_stop_when_their_client_is_gone() {
         let kill = format!("CLIENT KILL ADDR {}", killed.local_addr().unwrap());
         assert_eq!(redis.call(&kill).await, ":1");
         killed.read_to_end(&mut Vec::new()).await.unwrap();
+
+        // With a linger time of zero, closing the socket resets the connection.
         rustix::net::sockopt::set_socket_linger(&reset, Some(Duration::ZERO)).unwrap();
         drop(reset);
         eventually("the reads are skipped", async || {

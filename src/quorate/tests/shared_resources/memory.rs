@@ -12,7 +12,12 @@ const MIB: usize = 1 << 20;
 fn compressed_zeros(bytes: usize) -> Vec<u8> {
     const LONGEST_MATCH: usize = 264;
     let matches = bytes / LONGEST_MATCH;
+
+    // In LZF, `00 00` is one literal zero, and `e0 ff 00` repeats the previous byte 264 times.
     let compressed = [&[0, 0][..], &[0xe0, 0xff, 0].repeat(matches)].concat();
+
+    // In RDB, 0 is the type of a string, and `c3` announces LZF. The compressed and the original length
+    // follow, each as `80` and 32 bits.
     let mut payload = vec![0, 0xc3];
     for len in [compressed.len(), 1 + matches * LONGEST_MATCH] {
         payload.push(0x80);

@@ -49,6 +49,8 @@ async fn internal_formats_need_their_own_permission_and_count_towards_the_quota(
                 cluster.http(&importer, "POST", "/v1/import/1/chunks", unfinished_chunk(id)).await.status,
             );
         }
+
+        // Each chunk has 256 KiB but claims 1 byte. The quota of 1 MiB must count the real size.
         let accepted = statuses.iter().take_while(|status| **status == 200).count();
         assert!(
             (3..=4).contains(&accepted) && statuses[accepted..].iter().all(|status| *status == 507),
@@ -74,6 +76,7 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
         let mut greedy = cluster.redis_as(0, &greedy_token).await;
         let mut other = cluster.redis_as(0, &cluster.token("other", &["~* +@all -@admin"]).await).await;
 
+        // One user may load 8 MiB of scripts, so the ninth is refused.
         let padding = "x".repeat(1_000_000);
         let loads: Vec<_> = (0..9).map(|number| format!("SCRIPT LOAD --{number}{padding}")).collect();
         let replies = pipeline(&mut greedy, &loads).await;
@@ -85,6 +88,7 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
         );
         assert!(pipeline(&mut other, &loads[8..]).await[0].starts_with('"'));
 
+        // Each idempotency record keeps the reply of its `GETSET`, which has 1 MB from the second call on.
         let mut replies = Vec::new();
         for number in 0..12 {
             replies.push(greedy.call(&format!("CACHE.ONCE r{number} GETSET {{t}}big {padding}")).await);
@@ -96,6 +100,8 @@ async fn no_token_can_take_all_scripts_workers_or_idempotency_records() {
         let mut endless = Vec::new();
         for _ in 0..4 * std::thread::available_parallelism().unwrap().get() {
             let mut redis = cluster.redis_as(0, &greedy_token).await;
+
+            // The Lua code uses a tab, because `request` splits its arguments at spaces.
             redis.send(&request("EVAL repeat\tuntil(nil) 0")).await;
             endless.push(redis);
         }
@@ -138,6 +144,8 @@ async fn retry_is_recognised_by_the_arguments_that_the_client_sent() {
         assert_eq!(first.call("XREADGROUP GROUP g polling STREAMS s >").await, "nil");
         assert_eq!(first.call("XREADGROUP GROUP g waiting BLOCK 1 STREAMS s >").await, "nil");
         let consumers = retry.call("XINFO CONSUMERS s g").await;
+
+        // All three consumers are listed. `inactive` is -1 for the two that have never received an entry.
         assert_eq!(
             [consumers.matches("\"inactive\"").count(), consumers.matches("\"inactive\", :-1").count()],
             [3, 2]
