@@ -23,7 +23,8 @@ const EXIT_CODES: [(Exit, &str); 8] = [
     (Exit::NotFound, "The key, namespace, node, group, token or backup does not exist."),
     (
         Exit::Conflict,
-        "A condition such as `--if-version` failed, a file already exists, or a node must not stop now.",
+        "A condition such as `--if-version` failed, a file already exists, or `node ok-to-stop` found \
+         that the node must not stop now.",
     ),
     (
         Exit::Unavailable,
@@ -32,10 +33,20 @@ const EXIT_CODES: [(Exit, &str); 8] = [
     (Exit::Unknown, "The write may have been applied, or a bulk command was applied in part."),
     (
         Exit::Removed,
-        "`serve` stopped because the cluster has confirmed the removal of the node. Do not restart it. With \
-         `--auto-id`, or if the removal is not confirmed, the code is 1, because a restart helps.",
+        "`serve` stopped because the cluster has confirmed the removal of the node. Do not restart it. \
+         The code is 1 instead if a restart can help: if the removal is not confirmed, or with \
+         `--auto-id`, which lets a removed node join again under a new id.",
     ),
 ];
+
+const INTRODUCTION: &str = "\
+The `quorate` binary runs a node (`quorate serve`), and is also the client with which you use and manage a cluster through its HTTP API.
+
+Keys are divided into 16,384 hash *slots*, as in Redis Cluster. A *group* is a shard, which owns some of the slots and replicates their keys
+with Raft. A *replica* is one node's copy of a group. It is a *voter* if it counts towards the group's majority (*quorum*), and otherwise a
+*learner*. A *namespace* is a Redis database with its own settings. The [glossary](../concepts/glossary.md) defines the other terms.
+
+";
 
 const OUTPUT: &str = "\
 ## Output and errors
@@ -48,10 +59,10 @@ With `-o json` an error, including a usage error, is one JSON object on the last
 
 | Field | Meaning |
 |---|---|
-| `code` | The problem type of the HTTP API, such as `unknown-namespace`. For other errors, the name of the exit code. |
+| `code` | If a node returned the error, its type in the HTTP API, such as `unknown-namespace`. For other errors, the name of the exit code. |
 | `exit_code` | The exit code of the process. |
 | `message` | The description of the error. |
-| `outcome` | Only for writes: `not_applied`, `unknown` or `partial`. |
+| `outcome` | Only for writes: `not_applied` (the write had no effect), `unknown` (it may have been applied) or `partial` (it was applied in part). |
 | `keys_written` | Only if the outcome is `partial`: at least this many keys were written or deleted. |
 | `hint` | A remedy, if one is known. |
 ";
@@ -127,7 +138,7 @@ fn about(command: &Command) -> String {
 fn cli_page() -> String {
     let commands = help::all_commands();
     let (_, root) = &commands[0];
-    let mut page = header("CLI reference") + "| Purpose | Commands |\n|---|---|\n";
+    let mut page = header("CLI reference") + INTRODUCTION + "| Purpose | Commands |\n|---|---|\n";
     for (title, names) in help::SECTIONS {
         let links: Vec<String> = names.iter().map(|name| format!("[`{name}`](#quorate-{name})")).collect();
         page += &format!("| {title} | {} |\n", links.join(", "));

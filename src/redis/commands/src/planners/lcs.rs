@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, REA
         "O(N*M) for values of N and M bytes",
         "Find the longest common subsequence of two strings.",
     )
-    .differs("N*M is limited to 4 Mi.")
+    .differs("The product of the two lengths in bytes, each plus 1, is limited to 4 Mi (4,194,304).")
     .planned_by(lcs)];
 
 /// The options of `LCS`.

@@ -26,8 +26,11 @@ const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str
 
 const fn eval_spec(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     let spec = Spec::new("scripting", name, -3, NO_FLAGS, KeyPositions::NUMKEYS_SECOND);
-    spec.docs(since, "Depends on the script", summary)
-        .differs("A script that raises an error changes nothing. It may access any key in any group.")
+    spec.docs(since, "Depends on the script", summary).differs(
+        "A script that raises an error changes nothing. On the standalone port, a script may access any \
+         key in any group. On the cluster port, all keys of a script that declares keys must be in one \
+         slot.",
+    )
 }
 
 pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
@@ -46,7 +49,8 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("connection", "auth", -2, "1.0.0", "Authenticate the connection.")
             .with(&[Stateful])
-            .differs("A token needs no user name. After many failures, passwords from that address are refused for a while."),
+            .differs("An access token from `quorate token create` needs no user name. After many failed logins \
+                 from one address, passwords from that address are refused for a while."),
         ServerCommand::Auth,
     ),
     (
@@ -157,7 +161,8 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     ),
     (
         server_spec("server", "lastsave", 1, "1.0.0", "Get the Unix time of this node's last snapshots.")
-            .differs("Automatic snapshots count too, once every data group on the node has taken one, unless the node writes dumps."),
+            .differs("Automatic snapshots count too, once every data group on the node has taken one. They do \
+                 not count if the node writes dumps (--dbfilename)."),
         ServerCommand::Lastsave,
     ),
     (
@@ -348,10 +353,11 @@ pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("generic", "waitaof", 4, "7.2.0", "Get the number of replicas that synced the writes.")
             .differs(
-                "Ignores the timeout. In `sync` mode the reply is 1 and the size of the majority minus one, \
-                 where the 1 stands for one member of that majority. The second number is 0 if a leader \
-                 does not respond. Returns 0 and 0 if the connection may \
-                 have written to a `semi-sync` or `async` namespace.",
+                "Ignores the timeout. In `sync` mode, a majority of the replicas has synced every \
+                 acknowledged write, and the two numbers of the reply add up to that majority: `1 1` with \
+                 three replicas, `1 2` with five. The first number is always 1, even if this node is not \
+                 in the majority. The second number is 0 if a leader does not respond. Returns `0 0` if \
+                 the connection may have written to a `semi-sync` or `async` namespace.",
             ),
         ServerCommand::WaitAof,
     ),

@@ -213,7 +213,7 @@ pub(super) const SENTINEL: &[Spec] = &[
         "2.8.4",
         "Check that enough nodes are up to replace the master.",
     )
-    .differs("Counts the voters of the meta group."),
+    .differs("Counts the voting replicas of the meta group, which stores the cluster's metadata."),
     server_spec("sentinel", "sentinel|get-master-addr-by-name", 3, "2.8.4", "Get the address of the master.")
         .differs("Returns null if this node cannot reach the master or a majority."),
     Spec::help("sentinel", "sentinel|help", "6.2.0"),

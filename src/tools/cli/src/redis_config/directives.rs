@@ -86,7 +86,7 @@ const fn refused(names: &'static str, unless: &'static [&'static str], alternati
 const NEEDS_CONFIG_SET: &str = "a node starts with its default; send CONFIG SET after each start";
 
 pub(super) const DIRECTIVES: &[Row] = &[
-    combined("bind port tls-port", "`resp`, which has one port"),
+    combined("bind port tls-port", "`resp`, the address of the one Redis port"),
     combined("unixsocket", "`unixsocket`"),
     mapped("unixsocketperm", "unixsocketperm", unless_zero),
     mapped("timeout", "timeout", seconds),

@@ -3,30 +3,37 @@
 use super::directives::{DIRECTIVES, Mapping, Outcome};
 
 const INTRODUCTION: &str = "\
-A node reads the configuration of a Redis if the binary is invoked as `redis-server` or `valkey-server`, or with
-`quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md) shows how.
-Each directive has one of four outcomes. An unknown directive stops the start.
+A Quorate node can be configured like Redis, with the directives of a `redis.conf`. It reads them if the binary is invoked as `redis-server`
+or `valkey-server`, or with `quorate serve --redis-config FILE`. [Replacing a Redis container](../guides/replacing-a-redis-container.md)
+shows how. Each directive has one of four outcomes, and this page has a table for each:
 
-These settings have the lowest [precedence](configuration.md#precedence). They include Redis's defaults: port 6379 on all
-addresses without TLS, protected mode, the eviction policy `noeviction`, and the working directory as the data directory. The Redis
-Cluster port is off. The variable `QUORATE_REDIS_DEFAULTS` may contain lines of directives that precede all others.
+- *Mapped to a setting*: the directive sets one of [Quorate's own settings](configuration.md#settings), such as `memory-max`.
+- *Refused*: the node does not start, and prints an alternative. The node also refuses an unknown directive.
+- *Ignored with a warning*: the node starts, but does not do what the directive requests.
+- *Unnecessary*: Quorate has no use for the directive.
 
-- `maxmemory 0` selects the default of `memory-max`, because a node always has a limit. The limit also covers the log's cache.
-- Changes by `CONFIG SET` and `ACL SETUSER` persist. A restart applies only the directives that have
+Quorate's own flags, environment variables and configuration file take [precedence](configuration.md#precedence) over the directives. A node
+that reads directives also uses Redis's defaults: port 6379 on all addresses without TLS, protected mode, the eviction policy `noeviction`,
+and the working directory as the data directory. Its port for Redis Cluster clients is off. The environment variable
+`QUORATE_REDIS_DEFAULTS` may contain lines of directives, which the node reads before all others.
+
+- `maxmemory 0` selects the default of `memory-max`, because a node always has a memory limit. That limit also covers the cache of the Raft log.
+- Changes by `CONFIG SET` and `ACL SETUSER` persist. At a restart, a directive overrides them only if it has
   [changed since the last start](../operations/security.md#users-in-the-configuration).
-- A `tls-port` beside a `port` stops the start.
+- The node does not start with both a `tls-port` and a `port`. To use TLS, set `port 0`.
+- The *peer port*, through which the nodes of a cluster communicate, needs no password. It is therefore off unless `QUORATE_PEER` is set.
+- The *HTTP port*, which serves Quorate's HTTP API and CLI, listens on loopback and has the same users as the Redis port. With `port 0` and a
+  Unix socket, the HTTP port is off unless `QUORATE_HTTP` is set, because `unixsocketperm` could not protect it.
 - With `tls-port`, the certificate also applies to the HTTP and peer ports, and a `tls-ca-cert-file` is required.
-- There is no peer port unless `QUORATE_PEER` is set, because it needs no password. The HTTP port is on loopback and has the same users.
-  With `port 0` and a Unix socket it is off too, unless `QUORATE_HTTP` is set: `unixsocketperm` could not protect it.
-- `proto-max-bulk-len` can only lower `value-max`.
-- `appendonly` only decides whether a new node imports an append-only file. The node writes none.
+- `proto-max-bulk-len` can lower `value-max`, the maximum size of a value, but cannot raise it.
+- `appendonly` only decides whether a new node imports an existing append-only file. The node never writes such a file.
 ";
 
 /// Returns the page without its heading.
 pub(crate) fn body() -> String {
     let mut sections = [
         ("Mapped to a setting", "Setting", 0, String::new()),
-        ("Stopping the start", "Alternative", 0, String::new()),
+        ("Refused", "Alternative", 0, String::new()),
         ("Ignored with a warning", "Warning", 0, String::new()),
         ("Unnecessary", "Reason, which the node logs", 0, String::new()),
     ];
@@ -40,7 +47,7 @@ pub(crate) fn body() -> String {
                 (1, format!("{alternative} (accepted with the value {})", either(unless)))
             }
             Outcome::Ignored { unless, warning } => {
-                (2, format!("{warning} (none with the value {})", either(unless)))
+                (2, format!("{warning} (no warning with the value {})", either(unless)))
             }
             Outcome::Unnecessary(reason) => (3, reason.to_owned()),
         };
