@@ -72,8 +72,8 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 pub const IDEMPOTENCY_TTL_MS: u64 = 600_000;
 /// By default, the idempotency records on a node may use one part in this many of its memory limit.
 pub const IDEMPOTENCY_MEMORY_DIVISOR: u64 = 16;
-/// One part in this many of a group's budget for idempotency records is reserved for deletes, and for
-/// renewals and releases of locks.
+/// One part in this many of each user's share of the budget for idempotency records is reserved for deletes,
+/// and for renewals and releases of locks.
 pub const IDEMPOTENCY_RESERVE_DIVISOR: u64 = 8;
 /// Each user may always use one part in this many of the budget for idempotency records, whatever the other
 /// users use.

@@ -15,8 +15,9 @@ type BatchResult = io::Result<Vec<RaftEntry>>;
 /// An in-flight read of the next batch of log entries.
 type Prefetch = MaybeDone<BoxFuture<'static, BatchResult>>;
 
-/// Streams the entries `range` of `log` in batches. They begin exactly at the start of the range, or with
-/// `from_log_start` at the first entry of the log. An error ends the stream.
+/// Streams the entries `range` of `log` in batches. If the start of the range has been purged, the stream
+/// fails, unless `from_log_start` is set: it then begins at the first entry of the range that the log still
+/// has. An error ends the stream.
 pub(super) fn batch_stream(
     log: GroupLog,
     range: Range<u64>,

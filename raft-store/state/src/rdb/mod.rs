@@ -54,6 +54,7 @@ pub enum DumpError {
 const VERSION_MAX: u16 = 14;
 /// The RDB version of Valkey 9, whose type codes from 22 on and opcodes below 244 differ from Redis's.
 const VALKEY_VERSION: u16 = 80;
+/// The RDB version used for writing a value that needs no newer one. It is that of Redis 5.
 const VERSION: u16 = 9;
 /// The RDB version used for writing streams: the first with the entries-added counter.
 const STREAM_VERSION: u16 = 10;

@@ -84,6 +84,7 @@ fn read_entries(
         names.push(&node.required_element()?);
     }
     let names = names.finish();
+    // Skip the zero that ends the master entry.
     integer(&mut node)?;
 
     for _ in 0..all {
@@ -108,6 +109,7 @@ fn read_entries(
                 push(&node.required_element()?)?;
             }
         }
+        // Skip `lp-count`, the number of listpack elements in the entry, with which Redis iterates backwards.
         integer(&mut node)?;
 
         if is_live {
@@ -185,6 +187,7 @@ fn read_owned<'a>(
     Ok(pending)
 }
 
+/// Writes a stream in the format of the value type `STREAM_2`, which Redis 7.0 introduced.
 pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
     let entries: Vec<_> = stream.iter().collect();
     put_length(out, entries.len().div_ceil(ENTRIES_MAX) as u64);
@@ -192,7 +195,8 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
         let first = chunk[0].0;
         put_string(out, &first.to_bytes());
         let mut listpack = ListpackWriter::default();
-        // No entry uses the master entry's field names, so it has none.
+        // The master entry: the numbers of live entries, deleted entries and field names, and a final zero.
+        // It has no field names, because every entry is written with its own.
         for number in [chunk.len() as i64, 0, 0, 0] {
             listpack.put_integer(number);
         }
@@ -207,6 +211,8 @@ pub(super) fn put(out: &mut Vec<u8>, stream: &EntryStream) {
             for element in fields.iter() {
                 listpack.put_string(element);
             }
+            // `lp-count`: the number of listpack elements in this entry, which are the four integers above
+            // and the field names and values.
             listpack.put_integer(count + 4);
         }
         put_string(out, &listpack.finish());

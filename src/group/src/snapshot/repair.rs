@@ -14,8 +14,10 @@
 //!   dropped only if the log contradicts the snapshot at or before `S`. Then none of them was ever committed,
 //!   because a committed entry has only committed ones before it. If a leader sends a snapshot to install,
 //!   such entries are dropped too.
-//! - Entries up to `S` are purged only once the snapshot that contains them is current and durable. Until
-//!   then, a crash leaves the group as it was: closed, with its log.
+//! - The steps are ordered: raise the vote, drop contradicting entries, commit the snapshot, and then purge
+//!   the entries up to `S`. Those are thus purged only once the snapshot that contains them is current and
+//!   durable. A crash before the commit leaves the group closed, possibly with a raised vote and without the
+//!   contradicting entries. Both changes are safe without the snapshot.
 //! - No promise is forgotten, because the vote only grows. It is raised to the leadership that created entry
 //!   `S`, if that is newer. That leadership was won, and a message from its leader would have raised the vote
 //!   in the same way. After opening, the voter observes its vote hold-off as usual.
@@ -23,6 +25,9 @@
 //! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may
 //! be the only copy of the data. So it is replaced only by a complete snapshot that has passed validation. If
 //! no peer has one, the group stays closed until an operator removes the invalid key.
+//!
+//! **Exception.** If the log alone has the whole state, no peer is needed. A corrupt or invalid snapshot is
+//! then deleted at once, and the state is rebuilt from the log.
 //!
 //! **Limits.** A corrupt log is not repaired: acknowledged entries and votes may be lost, and a voter without
 //! them could elect a leader that lacks them. A snapshot in a newer format is not considered corrupt. If
@@ -50,7 +55,8 @@ pub struct NeedsSnapshot {
     pub group: GroupId,
     /// The index that the snapshot must cover at least.
     pub at_least: u64,
-    /// Whether there is a snapshot that is corrupt. It stays until a peer has offered another one.
+    /// Whether there is a local snapshot that is corrupt or invalid, as opposed to a missing or outdated one.
+    /// It stays at least until a peer has offered another one.
     pub corrupt: bool,
     /// Whether the local snapshot is intact but does not load. It stays until a peer's snapshot has been
     /// received and validated.
@@ -118,8 +124,8 @@ pub fn inspect_snapshot(
 }
 
 /// Finds out what to do about a group that could not be opened. Returns `Some` if its snapshot is corrupt or
-/// invalid, so that it needs a peer's. If the log was never purged, such a snapshot is set aside instead,
-/// because the log alone gives the whole state. Reads the whole snapshot, and blocks on the disk.
+/// invalid, so that it needs a peer's. If the log alone has the whole state, this deletes such a snapshot
+/// instead and returns `None`. Reads the whole snapshot, and blocks on the disk.
 pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Option<NeedsSnapshot>> {
     let fault = inspect_snapshot(group, &deps.log, &deps.snapshots, &deps.manual_repairs)?;
     let Some(SnapshotFault { at_least, invalid, why }) = fault else { return Ok(None) };

@@ -1,4 +1,5 @@
-//! Reads, which go to the local replica of their group or else to its leader.
+//! The read path of a node. A group is read from this node's replica if that replica can serve the read, and
+//! otherwise at another node, normally the group's leader. `group_read` makes this choice.
 
 mod consistent_read;
 pub(crate) mod fetch;

@@ -1,5 +1,6 @@
-//! Repairs replicas whose snapshot is corrupt or missing: requests one from each peer in sequence, and opens
-//! the group once one arrives. [`quorate_group::NeedsSnapshot`] explains why this is safe.
+//! Repairs replicas whose snapshot is corrupt or missing ([`quorate_group::NeedsSnapshot`]): requests one
+//! from each peer in sequence, and opens the group once one arrives. The header of
+//! `src/group/src/snapshot/repair.rs` explains why this is safe.
 //!
 //! The peer sends its snapshot just as a leader would. The leader is not involved, and sees this replica as
 //! down.

@@ -150,8 +150,9 @@ impl IncomingMigration {
         let locations = locate_keys(&slots, keys)?;
         if start.is_some() {
             let own = txns.outgoing_slots().fold(keyspace.owned().clone(), |own, slots| own.union(slots));
-            // A group must not take slots before its initial slot assignment, which has epoch 1. Taking
-            // them would advance the epoch, and the assignment would then be ignored as stale.
+            // A group must not take slots before its initial slot assignment, which has epoch 1. Taking them
+            // would advance the epoch, and the assignment would then be ignored as stale. The epoch `LAST`
+            // marks a group that is being removed, which must not take slots either.
             let may_take = (1..AssignSlots::LAST).contains(&keyspace.epoch());
             if !may_take || slots.without(&own) != slots {
                 return Err(Rejection::Aborted);
@@ -177,6 +178,9 @@ impl IncomingMigration {
         txns.check_can_commit(*id, *start_ms, keyspace.time_ms())?;
         let copied = self.staged_slots(*id)?;
         let locations = locate_keys(slots, keys)?;
+        // All slots must have been copied. Both groups must also have applied the same changes to namespaces
+        // (the same namespace epoch), or the slots could return to older namespace settings, or miss the
+        // deletion of a namespace.
         if !slots.without(&copied).is_empty()
             || *namespace_epoch != keyspace.header().namespaces.epochs.latest()
         {
@@ -262,6 +266,8 @@ fn stage_key(keyspace: &mut Keyspace, load: &mut BulkLoad, at: KeyLocation<'_>, 
     let now_ms = keyspace.time_ms();
     let modified_ms = entry.modified_ms.min(now_ms);
     let expiry_time = entry.expiry_time.map(|expiry_time| expiry_time.min(EXPIRY_TIME_MS_MAX));
+    // `restart` returns the expiry time unchanged. It restarts the TTL only as a seeded bug (a mutant), which
+    // the tests must detect.
     let restart = |expiry_time| {
         if mutant!(MigrationResetsTtl) { now_ms + expiry_time - modified_ms } else { expiry_time }
     };

@@ -1,5 +1,10 @@
 //! Mirrors the value of one key to another cluster in several *parts*, so that it may have any size.
 //!
+//! A mirror copies the *state* of a key, which is its entry or the fact that it was deleted. Each state has a
+//! *rank*, which orders the writes of all clusters by time. The destination *merges* a state: it accepts the
+//! state only if it outranks the local one, and records the rank in a *stamp*, an entry under the same key in
+//! a separate namespace.
+//!
 //! ```text
 //! part    PART_FORMAT u8, transfer id, sequence, size of the value, state without the value,
 //!         (length, chunk) …
@@ -135,8 +140,8 @@ impl ReceivedPart {
     }
 }
 
-/// Builds an entry from the parts of a transfer, for a destination that is not a cluster and so cannot stage
-/// them.
+/// Builds an entry in memory from the parts of a transfer. `quorate mirror` uses this when the destination is
+/// a Redis server, which cannot stage chunks as a Quorate cluster does.
 #[derive(Debug, Default)]
 pub struct PartAssembler {
     value: ValueAssembler,
