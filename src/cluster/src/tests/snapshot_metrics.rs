@@ -10,6 +10,9 @@ async fn manual_snapshot_resets_the_failure_count() {
     let group = cluster.at(1).group_of(&key("key")).unwrap();
     write(cluster.at(1), set("key", "value")).await.unwrap();
     let leader = cluster.at(cluster.leader(group).await);
+
+    // `failed` is not a query: it records a failure. It does nothing and returns 0 until the node tracks
+    // the group's snapshots, so this records exactly one failure.
     until("the node looked at the group", || leader.control.storage.snapshots.failed(group) > 0).await;
     let metric = |failures| format!("quorate_group_snapshot_failures{{group=\"{group}\"}} {failures}\n");
     assert!(leader.metrics().contains(&metric(1)));

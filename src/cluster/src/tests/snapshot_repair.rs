@@ -89,10 +89,12 @@ fn corrupt(cluster: &TestCluster, node: NodeId, bytes: u64) {
     assert!(corrupt > 0, "there is nothing large to corrupt");
 }
 
+/// Returns whether the node's replica of the group is waiting to be repaired with a peer's snapshot.
 fn waits(node: &ClusterNode, group: GroupId) -> bool {
     node.control.storage.replicas.repair_of(group).is_some()
 }
 
+/// Returns the replica's applied index and the checksum of its state.
 fn digest(node: &ClusterNode, group: GroupId) -> (Option<u64>, Option<String>) {
     let view = node.control.storage.replicas.get(group).unwrap().status().view(true);
     (view.applied, view.digest)
@@ -175,9 +177,11 @@ async fn a_group_found_corrupt_while_the_node_runs_is_repaired() {
     let led_by = cluster.leader(group).await;
     let node = cluster.at((1..=3).find(|&node| node != led_by).unwrap());
     let store = node.control.storage.replicas.deps().snapshots.clone();
-    // Otherwise its leader would make it reopen immediately.
+    // A stopping node opens no group. Otherwise the leader would make it reopen the group immediately.
     node.control.storage.replicas.set_stopping(true);
     node.control.storage.replicas.close(group).await;
+
+    // The log is purged, so without its snapshot the replica can reopen only through a repair.
     store.remove(group).unwrap();
     node.control.storage.replicas.set_stopping(false);
     until("it is open again", || node.control.storage.replicas.get(group).is_some()).await;
@@ -197,6 +201,8 @@ async fn installed_snapshot_is_not_set_aside_again() {
     corrupt(&cluster, 2, OF_CHUNKS);
     cluster.restart(2).await;
     assert!(waits(cluster.at(2), group));
+
+    // A stopping node opens no group, so the repair installs a snapshot and then fails to reopen the group.
     cluster.at(2).control.storage.replicas.set_stopping(true);
     for node in [1, 3] {
         cluster.restart(node).await;

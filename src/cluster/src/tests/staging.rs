@@ -16,6 +16,8 @@ async fn staged_value_is_written_by_one_command() {
     let key = key("large");
     let group = single.node.group_of(&key).unwrap();
     let bytes: Bytes = (0..=u8::MAX).cycle().take(1_000).collect();
+
+    // The value is sent in chunks of 64 bytes.
     let writer = || ValueWriter::new(Value::from(bytes.clone()), 64);
 
     let start = StageStart::Value { bytes: 1_000 };

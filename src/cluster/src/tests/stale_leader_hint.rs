@@ -44,6 +44,8 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
             .call_leader(group, &AdminRequest::LedGroup { group, digest: false }, within(LONG))
             .await
             .unwrap();
+
+        // `seen_by` is the node that has responded.
         assert_eq!((view.seen_by, view.replicas.len()), (leader, 3));
     }
 }
@@ -53,6 +55,8 @@ async fn wrongly_cached_leader_redirects_to_the_real_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn wrongly_cached_leader_is_forgotten_although_no_time_is_left_to_retry() {
     let cluster = TestCluster::start().await;
+
+    // `% 3 + 1` is the next of the three nodes, so the leader, `wrong` and the client all differ.
     let wrong = cluster.leader(1).await % 3 + 1;
     let parts = &cluster.at(wrong % 3 + 1).control;
     let request = AdminRequest::LedGroup { group: 1, digest: false };

@@ -12,6 +12,7 @@ use super::fakes::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Returns the response of a replica that has applied the group's changes up to `version`.
 fn state(version: u64) -> GroupResponse {
     let findings = QueryOutput::Keys(vec![Lookup::Miss]);
     GroupResponse {
@@ -48,6 +49,8 @@ async fn read(single: &SingleNode, other: &FakePeer) -> GroupResponse {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn local_reads_are_monotonic_across_replicas() {
     let single = SingleNode::start().await;
+
+    // The fake peer responds to its nth call, counted from 1, with the nth of these versions.
     let versions = [130, 124, 130, 131];
     let other = FakePeer::start(2, rpc::READ, move |call| {
         Some(rpc::put_forwarded(&Ok(state(versions[call - 1])), rpc::put_response))

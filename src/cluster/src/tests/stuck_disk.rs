@@ -18,6 +18,7 @@ use crate::GroupChange;
 const NOTICED_AFTER: Duration = Duration::from_secs(3);
 
 /// Starts a cluster in which node 1 leads the meta group and group 1, whose voters are 1, 2 and 3.
+// `Cluster` is a simulation. Its `at`, `write` and `nodes` take an index, so 0 means node 1.
 fn start(size: NodeId, configure: fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::start_with(1, size, configure);
     cluster.at(0, |node| async move {
@@ -57,6 +58,7 @@ fn voters(nodes: &[Simulated], group: GroupId) -> Vec<NodeId> {
     nodes[0].node.storage().replica(group).unwrap().status().voters().into_iter().collect()
 }
 
+/// Returns the groups whose quorum depends on the node `needed`.
 fn groups_needing(cluster: &mut Cluster, needed: NodeId) -> Vec<GroupId> {
     cluster.at(0, |node| async move { node.status().cluster().await.unwrap().groups_needing(needed) })
 }
@@ -155,6 +157,9 @@ fn node_whose_disk_stays_stuck_is_replaced() {
 fn new_group_avoids_the_stuck_node() {
     let mut cluster = start(4, one_group);
     stick_disk(&mut cluster, 4);
+
+    // Recording an operation appends to the meta group, whose leader then notices that node 4 stores
+    // nothing.
     cluster.at(0, |node| async move {
         node.control
             .operations

@@ -48,6 +48,7 @@ async fn values(node: &ClusterNode, keys: &[Key]) -> Vec<Option<String>> {
     found.into_iter().map(|found| found.unwrap().entry.map(|entry| text(&entry.value))).collect()
 }
 
+/// Returns the expected result of `values`, where "" stands for a missing key.
 fn some(values: &[&str]) -> Vec<Option<String>> {
     values.iter().map(|value| Some((*value).to_owned()).filter(|value| !value.is_empty())).collect()
 }
@@ -109,6 +110,8 @@ async fn rename_and_branch_work_across_groups() {
         let otherwise = vec![set(&keys[2], "else")];
         Command::Branch(Branch { compared, then, otherwise })
     };
+
+    // The first branch creates `keys[1]`, so the same condition fails the second time.
     for (condition, expected) in [(Condition::Absent, true), (Condition::Absent, false)] {
         let done = harness::write(node, branch(condition)).await.unwrap();
         let Reply::Branched { succeeded, replies } = done.reply else { panic!("{done:?}") };
@@ -169,7 +172,11 @@ async fn live_coordinator_keeps_a_prepared_transaction_from_being_aborted() {
     let keys = one_of_each_group(&single.node);
     let slow = TxnId(1);
     let abandoned = TxnId(2);
+
+    // While this guard lives, the node counts as the coordinator of `slow`. `abandoned` has none.
     let _active = requests.resolver.active.begin(slow);
+
+    // The hash tag puts this key into the slot of `keys[0]`.
     let other = key(&format!("{{{}}}other", std::str::from_utf8(keys[0].user_key()).unwrap()));
     for (id, key) in [(slow, &keys[0]), (abandoned, &other)] {
         prepare(&single.node, id, key).await;
@@ -217,6 +224,8 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let consistency = Consistency::Linearizable;
     let part = ValuePart::Full;
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
+
+    // Each read returns 1 MiB, so together they exceed the size limit of a transaction's reply.
     let mut reads = vec![read(&keys[0]); (quorate_primitives::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.
@@ -232,6 +241,8 @@ async fn latched_keys_wait_for_the_holder_and_other_keys_do_not() {
     let single = SingleNode::start().await;
     let node = &single.node;
     let keys = one_of_each_group(node);
+
+    // A latch reserves keys at their leaders: other writes to them wait until its holder has committed.
     let latches = node.latch(&keys[..2], within(LONG)).await.unwrap();
     harness::write(node, set(&keys[2], "free")).await.unwrap();
     let refused = node.write(set(&keys[0], "early"), within(Duration::from_millis(100))).await.unwrap_err();
@@ -313,6 +324,9 @@ async fn transaction_in_a_backup_can_no_longer_be_aborted() {
     let requests = &single.control().requests;
     let keys = one_of_each_group(&single.node);
     let id = TxnId(1);
+
+    // While this guard lives, the transaction has a coordinator, so the groups do not resolve it
+    // themselves.
     let _active = requests.resolver.active.begin(id);
     for key in [&keys[0], &keys[2]] {
         prepare(&single.node, id, key).await;
@@ -321,6 +335,8 @@ async fn transaction_in_a_backup_can_no_longer_be_aborted() {
     for group in [1, 3] {
         let abort = Batch::new(&[Command::Abort(Abort { id })]);
         let response = requests.writer.write_group(group, abort, within(LONG)).await.unwrap();
+
+        // `Done` means that nothing has changed. A successful abort replies `Decided(false)`.
         assert_eq!(response.replies, [Reply::Done]);
     }
 }
@@ -342,7 +358,12 @@ async fn source_does_not_reclaim_slots_that_the_destination_has_acquired() {
     let mut slots = SlotSet::none();
     slots.insert(keys[0].slot());
     let id = TxnId(1);
+
+    // While this guard lives, the migration has a coordinator, so the groups do not resolve it themselves.
     let _active = requests.resolver.active.begin(id);
+
+    // Migrate the slot from group 1 to group 2 by hand. With the largest `start_ms`, group 2 never rejects
+    // the acquisition as too old.
     apply(2, Command::CopySlots(CopySlots { id, start: Some(slots.clone()), keys: Vec::new() })).await;
     apply(1, Command::ReleaseSlots(ReleaseSlots { id, coordinator: 2, slots: slots.clone() })).await;
     let acquire = AcquireSlots {

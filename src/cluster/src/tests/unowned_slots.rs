@@ -11,6 +11,7 @@ use super::fakes::*;
 
 const KEYS: usize = 30;
 
+/// Makes the group own exactly these slots. Returns its applied index afterwards.
 async fn assign(group: &Group, slots: SlotSet) -> u64 {
     let epoch = group.map().read().owned().0 + 1;
     let assign = Command::AssignSlots(AssignSlots { epoch, slots });
@@ -46,6 +47,8 @@ async fn sets_are_retried_until_the_group_owns_its_slots() {
     let group = single.control().storage.replicas.get(single.node.group_of(&key("key-7")).unwrap()).unwrap();
     let slots = group.map().read().owned().1.clone();
     let taken = assign(&group, SlotSet::none()).await;
+
+    // Return the slots once the group has applied another entry, which holds the sets that it rejected.
     let restored = async {
         while applied(&group) == taken {
             tokio::task::yield_now().await;

@@ -271,13 +271,17 @@ async fn watcher_is_reset_if_a_removed_group_loses_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reset_does_not_move_the_cursor_back_in_another_group() {
     let mut cluster = TestCluster::of(1, |config| config.groups = 2).await;
+
+    // After a snapshot and a restart, group 2 no longer has its earlier changes, so a watch from its start
+    // is reset.
     cluster.at(1).storage().replicas.get(2).unwrap().snapshots().take(within(LONG)).await.unwrap();
     cluster.stop(1).await;
     cluster.restart(1).await;
     let mut watcher = cluster.at(1).watches().watch(everything(), None);
     watcher.begin().await;
-    // After its header, the cursor is far ahead in group 1. It is at the start of group 2, which has been
-    // compacted.
+    // Build a cursor by hand. Its first 5 bytes are the header: the format and the cluster's checksum. Then
+    // come a group, a log index and an item within that entry, so the cursor is far ahead in group 1. It
+    // does not name group 2, and is therefore at the start of that group.
     let mut ahead = BASE64_URL_SAFE_NO_PAD.decode(watcher.cursor().to_string()).unwrap()[..5].to_vec();
     for number in [1, 1 << 62, 0] {
         put_varint(&mut ahead, number);
@@ -299,9 +303,14 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
     let mut watcher = node.watches().watch(WatchSpec { prefix: Vec::new(), ..everything() }, None);
     watcher.begin().await;
     let mut next = async || timeout(LONG, watcher.next()).await.unwrap();
+
+    // While this guard lives, the transaction has a coordinator, so its keys stay locked.
     let active = node.control.requests.resolver.active.begin(id);
     prepare(node, id, &keys[0]).await;
     prepare(node, id, &keys[2]).await;
+
+    // A transaction is committed once all its groups have prepared it, although they have not applied it
+    // yet.
     let committed = Instant::now();
     for _ in 0..PROGRESS_EVENTS {
         let event = next().await;
@@ -323,5 +332,7 @@ async fn progress_waits_for_a_prepared_transaction_but_other_changes_do_not() {
             _ => {}
         }
     }
+
+    // The unrelated write, and the two writes of the transaction.
     assert_eq!(changes, 3);
 }

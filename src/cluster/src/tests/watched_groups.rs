@@ -63,6 +63,8 @@ async fn watch_of_one_key_needs_only_its_group() {
     let mut cluster = TestCluster::of(5, |config| config.groups = 2).await;
     let [name, locked] = ["watched", "locked"].map(|prefix| name_in(cluster.at(5), 2, prefix));
     let before_outage = watch(cluster.at(5), None, None).await.cursor().clone();
+
+    // Group 1 loses its quorum, and group 2 keeps one.
     cluster.stop(1).await;
     cluster.stop(3).await;
     let node = cluster.at(5);
@@ -93,6 +95,9 @@ async fn watch_of_one_key_follows_migrations_and_resumes_without_a_gap() {
     let mut slow = watch(node, Some(name), None).await;
     let start = live.cursor().clone();
     let mut all = Vec::new();
+
+    // Each step writes the key `count` times, migrates it to group `to`, and writes it once more. One step
+    // has more changes than fit into a page.
     for (to, count) in [(2, 2), (1, CHANGES_PAGE_MAX + 1), (3, 0), (2, 1)] {
         let mut written = put(node, name, count).await;
         migrate(node, name, to).await;
@@ -153,6 +158,8 @@ async fn progress_does_not_pass_a_write_in_a_group_that_the_node_does_not_know()
     drain(&mut watcher).await;
     let name = name_in(node, 2, "key");
     let current = router.metadata().unwrap();
+
+    // The node forgets group 2, as if its metadata lagged.
     router.replace_metadata(&older);
     node.requests().writer.write_group(2, Batch::new(&[set(&name, "new")]), within(LONG)).await.unwrap();
     let written_at = Instant::now();
