@@ -99,6 +99,7 @@ impl FilterControl {
 mod tests {
     use super::*;
 
+    /// Returns a control whose filter is "info", and whose logger rejects only the filter "odd".
     fn control() -> FilterControl {
         let change: ReloadFilter = Box::new(|filter| match filter {
             "odd" => Err(LogFilterError::Invalid("it is odd".to_owned())),

@@ -69,7 +69,8 @@ mod tests {
     use super::*;
     use crate::load::load;
 
-    /// Returns the id and the expected number of nodes.
+    /// Returns the id and `bootstrap-expect`, the number of nodes that form a new cluster. With 0, the node
+    /// only joins one. `stored` is what the data directory holds.
     fn resolve(flags: &[(&str, &str)], stored: Option<StoredNode>) -> Result<(NodeId, usize), ConfigError> {
         let flag = |name: &str| flags.iter().find(|flag| flag.0 == name).map(|flag| flag.1.to_owned());
         let mut config = load(None, |_| None, flag).unwrap().node;

@@ -135,11 +135,13 @@ mod tests {
         Config { id: 1, auth: true, ..Config::default() }
     }
 
+    /// Returns a configuration that requires tokens and has TLS.
     fn secured() -> Config {
         let file = |name: &str| Some(PathBuf::from(name));
         Config { tls_cert: file("c"), tls_key: file("k"), tls_ca: file("a"), ..with_auth() }
     }
 
+    /// Moves the HTTP and peer listeners to addresses that other machines can reach.
     fn open(config: Config) -> Config {
         Config { http: ([0, 0, 0, 0], 7070).into(), peer: ([10, 0, 0, 1], 7170).into(), ..config }
     }

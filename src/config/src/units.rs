@@ -244,6 +244,8 @@ mod tests {
     #[test]
     fn out_of_range_error_names_the_range() {
         assert!(duration("-5s").unwrap_err().to_string().contains("the range is 0 to 106751991167d"));
+
+        // The limits are `i64::MAX` milliseconds and `i64::MAX` bytes.
         assert!(duration("106751991167d").is_ok() && duration("106751991168d").is_err());
         assert!(size("8388607TiB").is_ok() && size("8388608TiB").is_err());
     }

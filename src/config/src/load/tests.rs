@@ -29,6 +29,9 @@ fn flag_over_env_over_file_over_default() {
     let flag = source(&[("id", "3")]);
     let node = load(Some(file.path()), env, flag).unwrap().node;
     assert_eq!((node.id, node.zone.as_str()), (3, "env"));
+
+    // The empty variable counts as unset, so the heartbeat comes from the file. `election_max` is the
+    // default.
     assert_eq!((node.heartbeat, node.election_min, node.election_max), (10, 1_000, 500));
 }
 
@@ -97,6 +100,8 @@ fn only_variables_that_resemble_a_setting_get_a_warning() {
         let warning = variable_warning(&format!("QUORATE_{name}")).unwrap();
         assert!(warning.ends_with(&format!("did you mean QUORATE_{meant}?")), "{warning}");
     }
+
+    // Kubernetes injects such variables for services called `quorate` and `quorate-peers`.
     let injected = ["SERVICE_HOST", "PORT", "PORT_7070_TCP_ADDR", "PEERS_SERVICE_PORT_PEER", "PEERS_PORT"];
     let others = ["CONFIG", "ENDPOINT", "TOKEN", "TOKEN_FILE", "BIN", "NODES", "MUTANT", "COMMIT"];
     let names = injected.iter().chain(&others).map(|suffix| format!("QUORATE_{suffix}"));

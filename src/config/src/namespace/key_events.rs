@@ -80,6 +80,9 @@ mod tests {
         {
             assert_eq!(shown(given), expected);
         }
+
+        // `A` stands for all classes of events, but not for `n` (new keys). `K` and `E` select the
+        // channels, and without either nothing is published. Redis's `m` (key misses) is not supported.
         assert_eq!("Km".parse::<KeyspaceEventFlags>(), Err(ParseKeyspaceEventFlagsError));
         let all: KeyspaceEventFlags = "AE".parse().unwrap();
         assert!(all.has('x') && !all.has('n') && all.is_enabled());

@@ -96,6 +96,9 @@ fn large_machine_lowers_nothing() {
 #[test]
 fn host_that_is_too_small_is_refused_with_the_minimum() {
     let host = |memory, volume| config(memory * MIB, volume * MIB, 0).host;
+
+    // The argument of `check` says whether the node already has data. Such a node starts on a disk of any
+    // size.
     assert!(host(47, 64).check(true).unwrap_err().to_string().contains("at least 48MiB"));
     assert!(host(48, 31).check(false).unwrap_err().to_string().contains("at least 32MiB"));
     assert_eq!((host(48, 32).check(false), host(48, 0).check(true)), (Ok(()), Ok(())));
@@ -104,6 +107,8 @@ fn host_that_is_too_small_is_refused_with_the_minimum() {
 #[test]
 fn data_on_a_tmpfs_is_evicted_before_the_volume_is_full() {
     let config = on_tmpfs(128 * MIB, 12 << 30);
+
+    // The files of a tmpfs count as memory, so the data directory gets only 9/16 of the 128 MiB.
     assert_eq!((config.host.volume_bytes, config.memory_max), (Some(72 * MIB), 16 * MIB));
     assert_eq!(on_tmpfs(1 << 30, 12 << 30).memory_max, 172 * MIB);
     let refusal = on_tmpfs(79 * MIB, 12 << 30).host.check(false).unwrap_err().to_string();
@@ -112,6 +117,9 @@ fn data_on_a_tmpfs_is_evicted_before_the_volume_is_full() {
 
 #[test]
 fn gaps_lower_the_limit_only_if_they_do_not_fit_beside_the_data() {
+    // Gaps are memory that the process holds but does not use, because of fragmentation. This plan has 191
+    // MiB for data and gaps together: 176 for data, and 15 to spare. The limit never falls below a quarter
+    // of `memory_max`.
     let plan = MemoryPlan::new(Some(256 * MIB), u64::MAX);
     let limit = |memory_max, gaps| plan.limit_beside_gaps(memory_max * MIB, gaps * MIB) / MIB;
     assert_eq!([limit(176, 0), limit(176, 15), limit(176, 80), limit(176, 200)], [176, 176, 111, 44]);

@@ -8,6 +8,8 @@ use crate::Config;
 fn every_config_field_is_a_setting() {
     let json = serde_json::to_value(Config::default()).unwrap();
     let mut fields: Vec<&str> = json.as_object().unwrap().keys().map(String::as_str).collect();
+
+    // These settings are fields of `Settings` itself, and not of its `Config`.
     fields.extend(["log", "log-format", "threads", "shutdown-delay", "drain-timeout", "otlp-endpoint"]);
     // Secrets are never serialized.
     fields.extend(["requirepass", "acl-users"]);
