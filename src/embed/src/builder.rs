@@ -261,6 +261,7 @@ mod tests {
     #[test]
     fn budget_has_space_for_a_second_copy_of_the_data_without_the_allocator() {
         for budget in [57 * MIB, 64 * MIB, 256 * MIB, 8 << 30] {
+            // The second argument says whether Quorate's allocator measures the heap.
             let planned = planned_memory(budget, false).unwrap();
             let needed = planned + MemoryPlan::new(Some(planned), u64::MAX).data_bytes_max;
 
@@ -271,6 +272,8 @@ mod tests {
 
     #[test]
     fn budget_below_the_minimum_is_refused() {
+        // The smallest plan is 48 MiB. Without the allocator, the second copy of its data raises that to 57
+        // MiB.
         let error = planned_memory(56 * MIB, false).unwrap_err().to_string();
 
         assert!(error.contains("at least 57MiB"), "{error}");

@@ -187,6 +187,8 @@ mod tests {
     fn short_timeouts_still_reserve_time_for_node() {
         let budget = |total| ShutdownBudget { delay: Duration::ZERO, total: Duration::from_secs(total) };
         let clients = |total| budget(total).clients().as_secs_f64();
+
+        // Clients get the total less the node's reserve, which is 4 s but at most half of the total.
         assert_eq!([1, 4, 8, 10, 60].map(clients), [0.5, 2.0, 4.0, 6.0, 56.0]);
     }
 }
