@@ -195,8 +195,9 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const ENTRY_BYTES: u64 = 1 << 10;
 
-    /// Models the repair of 3 GiB, with rates in MiB/s. Returns the most bytes of log, and the lowest rate of
-    /// writes.
+    /// Models a replica that receives a snapshot of 3 GiB and then the log, over a link of `link` MiB/s.
+    /// Clients try to write `offered` MiB/s, and the log may grow by `headroom_bytes`. Returns the most
+    /// bytes of log, and the lowest rate of writes in MiB/s.
     fn repair(link: u64, offered: u64, headroom_bytes: u64) -> (u64, u64) {
         let mut stream = StreamProgress { last_index: 0, sent_chunks: 0, chunks: 3 << 11, bytes: 3 << 30 };
         let mut catch_up = CatchUp::default();
@@ -206,6 +207,8 @@ mod tests {
         let mut writes = offered * MIB;
         let mut writes_min = u64::MAX;
         for _ in 0..100_000 {
+            // An iteration is half a second and a chunk is half a MiB, so the link carries `link` chunks in
+            // each.
             at += PACE_INTERVAL;
             last += writes / 2 / ENTRY_BYTES;
             let is_streaming = !stream.is_installing();

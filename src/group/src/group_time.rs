@@ -190,6 +190,9 @@ mod tests {
     #[test]
     fn wall_clock_step_does_not_move_time_at_failover() {
         let recorded = Recorded { time_ms: 1000, wall_ms: 5000 };
+
+        // The first argument says whether the replica's clock is synchronized with an earlier leader's. The
+        // second is the wall clock.
         assert_eq!(recorded.resume_time(true, 5000 + 1000 * HOUR), 1000);
         assert_eq!(recorded.resume_time(true, 0), 1000);
     }
@@ -212,6 +215,9 @@ mod tests {
     #[test]
     fn survivor_of_an_outage_keeps_its_time_despite_old_entries_and_messages() {
         let clock = GroupClock::new();
+
+        // The clock is at 11 h. Neither a message nor an entry from 10 h may set it back, and the 5 h of
+        // wall time since the last entry must not be added.
         clock.follow(&OTHER, ClockReading::received_now(11 * HOUR));
         clock.follow(&OTHER, ClockReading { time_ms: 10 * HOUR, received_at_ms: boot_ms() + HOUR });
         clock.observe_entry(&OTHER, 10 * HOUR);
@@ -227,6 +233,8 @@ mod tests {
         clock.lead(&OWN, &map_at(HOUR, wall_ms() - 10 * HOUR));
         assert_about(&clock, 11 * HOUR);
         assert!(clock.synchronized_ms().is_some() && clock.leads(&OWN) && !clock.leads(&LeaderId::new(3, 1)));
+
+        // A former leader's message no longer moves the clock of a replica that has led since.
         clock.follow(&OTHER, ClockReading::received_now(20 * HOUR));
         assert_about(&clock, 11 * HOUR);
     }

@@ -151,6 +151,8 @@ mod tests {
         let stats = KeyStats::default();
         let key = Position::within(0, 0);
         assert_eq!(stats.accesses(key, 0), None);
+
+        // The times are in seconds.
         for _ in 0..8 {
             stats.record_read(key, 10);
         }

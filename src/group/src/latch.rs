@@ -547,6 +547,9 @@ mod tests {
     #[test]
     fn latches_and_writes_proceed_in_arrival_order() {
         let table = Arc::<LatchTable>::default();
+
+        // `Some(1)` is the id of a latch, which reserves its keys until its ticket is dropped. `admit`
+        // returns a ticket only if the write has to queue.
         let first = table.enqueue(Some(1), false, vec![key("a")]).unwrap();
         let early = table.admit(&write("a")).unwrap().unwrap();
         let second = table.enqueue(Some(2), false, vec![key("a"), key("b")]).unwrap();
@@ -567,6 +570,8 @@ mod tests {
         let table = Arc::<LatchTable>::default();
         let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key("a")))]);
         let prepare = Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(1), txn) });
+
+        // A request without a latch id is a waiting write.
         let waiting = table.enqueue(None, false, vec![key("a")]).unwrap();
         let queued = table.admit(&Batch::new(&[prepare])).unwrap().unwrap();
         assert!(table.admit(&write("a")).unwrap().is_none(), "writes lock nothing, so they need not queue");
@@ -584,6 +589,8 @@ mod tests {
         assert_eq!(waits(write("c")), Ok(false));
         assert_eq!(waits(write("a").with_latch(Some(1))), Ok(false));
         assert_eq!(waits(write("b").with_latch(Some(1))), Ok(false));
+
+        // Latch 3 was never granted, and a batch that names a latch must not wait.
         assert_eq!(waits(write("a").with_latch(Some(3))), Err(Contended::WouldDeadlock));
         assert_eq!(waits(Batch::joined(&[write("a"), write("c")])), Err(Contended::Joined));
     }

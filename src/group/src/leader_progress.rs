@@ -196,11 +196,16 @@ mod tests {
     #[test]
     fn only_consecutive_checks_at_one_entry_count() {
         let mut monitor = ProgressMonitor::default();
+
+        // `count` returns how many consecutive earlier checks found the problem at the same log index.
+        // `None` means that there is no problem.
         for index in [Some(7), Some(8), None, Some(8)] {
             for earlier in 0..CHECKS_WITHOUT_PROGRESS_MAX {
                 assert_eq!(monitor.count(1, Problem::Disk, index), index.map_or(0, |_| earlier));
             }
         }
+
+        // Each problem and each group has its own count.
         assert_eq!(
             [monitor.count(1, Problem::Apply, Some(8)), monitor.count(2, Problem::Disk, Some(8))],
             [0, 0]

@@ -394,6 +394,8 @@ mod tests {
 
         use quorate_primitives::simulation::{Fixed, enter};
 
+        // `Fixed` simulates the clocks. Its value is also the time for which the machine has been
+        // suspended, in ms.
         let _before = enter(Rc::new(Fixed(0)));
         let detector = SuspendDetector::since_now();
         let earlier_round = SuspendDetector::since_now();
@@ -435,6 +437,7 @@ mod tests {
             advance(LEASE / 10).await;
         }
 
+        // The last promise is longer than the leader's own lease, which caps it.
         let trusted: Vec<Duration> = sent.into_iter().map(|sent| demand.promised_since(sent)).collect();
         assert_eq!(trusted, [LEASE / 4, LEASE / 2, LEASE]);
     }
@@ -480,6 +483,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_demand_expires_and_restarts() {
+        // Appends request a lease only for `LEASE_DEMAND_DURATION` after a lease read. `requests_lease`
+        // stands for an append, and `since` is the time from which every append has requested one.
         let demand = LeaseDemand::new(LEASE);
         assert!(!demand.requests_lease(), "there has been no lease read");
         let since = demand.record_read();

@@ -392,6 +392,9 @@ mod tests {
         };
         let own_campaigns = OwnCampaigns::default();
         assert!(is_transfer(&own_campaigns, 1));
+
+        // Up to the highest term in which the node has campaigned on its own initiative, its vote requests
+        // lose the transfer flag, which would make voters ignore their leases.
         own_campaigns.record(7);
         own_campaigns.record(6);
         assert!(

@@ -171,7 +171,8 @@ mod tests {
     }
 
     /// Decides for node 1 of `count` voters. `responses` has, for the first voters, whether each is
-    /// recovering and its last index.
+    /// recovering (it may have lost entries in a power loss) and its last index. A result of `None` means
+    /// that the node keeps waiting.
     fn decide(count: u64, responses: &[(bool, u64)], has_waited: bool) -> Option<Voting> {
         let report = |&(is_recovering, index)| VoterReport {
             has_synced: false,

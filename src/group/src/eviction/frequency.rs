@@ -311,6 +311,8 @@ mod tests {
         }
         frequency.put(keys[4], QueueState::Main, 1, 20);
         let known = keys.iter().filter(|key| frequency.usage(**key, 30).is_some()).count();
+
+        // A key whose bucket is full displaces another, so a few may be forgotten.
         assert!(known > 950, "{known}");
         let usage =
             |state, reads, queued_for, unused_for| Some(AccessStats { state, reads, queued_for, unused_for });
@@ -348,6 +350,8 @@ mod tests {
     #[test]
     fn evicted_keys_are_replaced_first() {
         let frequency = FrequencyTable::for_keys(0);
+
+        // Find one key more than a bucket holds, all of which fall into the same bucket.
         let same: Vec<_> = {
             let number = |key: &Position| frequency.bucket(*key).0.as_ptr();
             let first = Position::within(0, 0);

@@ -214,6 +214,9 @@ mod tests {
     #[test]
     fn lost_report_marks_all_keys_as_read() {
         let reads = IdleReads::default();
+
+        // This replica is a follower, and namespace 7 has an idle timeout. In a report, `None` stands for
+        // all keys.
         reads.refresh(&BTreeMap::from([(7, 1_000)]), &TtlMap::owning_all(), 0, false);
         let position = Position::within(1, 1);
         reads.record(7, position);
@@ -236,6 +239,10 @@ mod tests {
         };
         let read = Position::within(1, 1);
         let unread = Position::within(2, 2);
+
+        // The idle timeout is 1,000 ms, and one key is read at 500 ms. `gone_ms` is when each key first
+        // counts as idle. Reads are recorded per quarter of the timeout, so the read may protect its key
+        // 250 ms longer.
         let mut reads = NamespaceReads::new(1_000, 0);
         let gone_ms = [read, unread].map(|_| None);
         let gone_ms = (0..3_000).step_by(50).fold(gone_ms, |[read_ms, unread_ms], now_ms| {

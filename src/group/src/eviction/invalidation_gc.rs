@@ -172,6 +172,8 @@ mod tests {
                 }
             }
         };
+
+        // The prefix matches 1,111 keys: k1, k10 to k19, k100 to k199, and k1000 to k1999.
         assert_eq!(run(started), (3_000 - 1_111, true));
         assert_eq!(run(started + INVALIDATION_PURGE_DELAY - Duration::from_millis(1)), (3_000 - 1_111, true));
         assert_eq!(run(started + INVALIDATION_PURGE_DELAY), (3_000 - 1_111, false));
@@ -197,11 +199,17 @@ mod tests {
             let kept = map.invalidations().in_slots(&SlotSet::all());
             (map.key_count(), kept.iter().map(|scope| scope.invalidations.len()).sum::<usize>())
         };
+
+        // A fill lease is a client's right to fetch a missing key from its origin. It is stored as a key.
         let key = Key::new(0, b"k").unwrap().fill_lease();
         let lease = Command::AcquireLock(AcquireLock { key, owner: String::new(), ttl_ms: 3_600_000 });
         map.apply(&packed(&[invalidate(0..5), lease, invalidate(5..7)])).unwrap();
         map.apply(&packed_at(10 * OLD_FILL_LEASE_MS, &[invalidate(7..8)])).unwrap();
+
+        // Only the five invalidations from before the lease are dropped.
         assert_eq!(collect(&mut map), (1, 3));
+
+        // Once the table is half full, the old lease is revoked and holds nothing back.
         map.apply(&packed(&[invalidate(0..INVALIDATIONS_MAX / 2)])).unwrap();
         assert_eq!(collect(&mut map), (0, 0));
     }
@@ -209,6 +217,8 @@ mod tests {
     #[test]
     fn invalidation_of_unmigrated_slots_is_scanned_once() {
         let mut map = TtlMap::owning_all();
+
+        // An invalidation that migrates from another group may have a higher version than this map.
         let all = vec![(Invalidation::Tag(0, Bytes::from_static(b"red")), map.version() + 1_000)];
         map.apply(&packed(&[Command::ImportInvalidations(ImportInvalidations {
             slots: SlotSet::all(),

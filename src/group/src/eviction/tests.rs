@@ -91,6 +91,8 @@ impl Cache {
         self.evictor.check_quotas(&self.map);
     }
 
+    /// Writes a key. If the cache is already over its quota, the same entry also evicts, so the cache can
+    /// stay slightly over its quota.
     fn set(&mut self, name: &str, expiry: Expiry, condition: Condition) {
         let key = Key::new(0, name.as_bytes()).unwrap();
         let content = Content::Octets;
@@ -99,6 +101,7 @@ impl Cache {
         self.apply(&[Command::Set(set)].into_iter().chain(evict).collect::<Vec<_>>());
     }
 
+    /// Returns whether the key exists. A hit counts as a read for the eviction policy.
     fn has(&self, name: &str) -> bool {
         let key = Key::new(0, name.as_bytes()).unwrap();
         let is_there = matches!(self.map.get(&key), Lookup::Hit(_));
@@ -164,6 +167,8 @@ fn share_is_not_rounded_before_it_grows_with_arriving_slots() {
     for eviction in [EvictionPolicy::Lru, EvictionPolicy::None] {
         let mut cache = Cache::new(eviction, 100);
         let quotas = GroupQuotas::clone(&cache.evictor.quotas.read());
+
+        // 300 of the 16,384 slots are 1.8 % of the quota.
         cache.evictor.set_quotas(GroupQuotas { slots: 300, ..quotas }, &cache.map);
         let another = [Command::Set(Set {
             key: Key::new(0, b"another").unwrap(),
@@ -186,6 +191,9 @@ fn share_is_not_rounded_before_it_grows_with_arriving_slots() {
 #[test]
 fn volatile_policy_spares_persistent_keys_and_locks() {
     let mut cache = Cache::new(EvictionPolicy::VolatileLru, 200);
+
+    // A key that is written only if absent, and with a TTL, counts as a client's lock. Locks are spared
+    // while they use at most a tenth of the bytes.
     for key in 0..9 {
         cache.set(&format!("forever {key}"), Expiry::Never, Condition::None);
         cache.set(&format!("lock {key}"), Expiry::AfterMs(1_000_000), Condition::Absent);
@@ -227,6 +235,7 @@ fn is_refused(cache: &Cache, name: &str) -> bool {
 
 #[test]
 fn few_volatile_keys_are_found_among_many_persistent_ones() {
+    // `INITIAL` is a volatile policy: it evicts only keys that have a TTL.
     let mut cache = Cache::new(EvictionPolicy::INITIAL, 2_000);
     for key in 0..1_997 {
         cache.set(&format!("{key}"), Expiry::Never, Condition::None);
@@ -248,6 +257,8 @@ fn few_volatile_keys_are_found_among_many_persistent_ones() {
 #[test]
 fn full_namespace_whose_only_volatile_key_is_a_lock_refuses_writes() {
     let mut cache = Cache::new(EvictionPolicy::INITIAL, 100);
+
+    // A key that is written only if absent, and with a TTL, counts as a client's lock and is not evicted.
     cache.set("lock", Expiry::AfterMs(1_000_000), Condition::Absent);
     for key in 0..100 {
         cache.set(&format!("{key}"), Expiry::Never, Condition::None);
@@ -278,6 +289,8 @@ fn locked_keys_are_not_evicted_and_sampling_terminates() {
     }
     let delete = |key: &Key| Command::Delete(Delete { key: key.clone(), condition: Condition::None });
     let txn = Txn::new(Vec::new(), keys.iter().map(delete).collect());
+
+    // A prepared transaction locks all keys.
     cache.apply(&[Command::Prepare(Prepare::lock(TxnId(1), txn))]);
     let own = GroupNamespaceQuota {
         eviction: EvictionPolicy::Lru,
@@ -308,6 +321,8 @@ fn lost_evictions_are_selected_again() {
             GroupNamespaceQuota { eviction, bytes_max: u64::MAX, keys_max: 1, idle_ms: None, is_sync: true };
         let quotas = GroupQuotas { namespaces: BTreeMap::from([(0, own)]), ..GroupQuotas::default() };
         cache.evictor.set_quotas(quotas, &cache.map);
+
+        // The selected evictions are never applied.
         for lost in 0..20 {
             assert!(cache.evictor.select_victims(&cache.map).is_some(), "{eviction}: after {lost} lost ones");
             assert!(cache.evictor.can_evict());

@@ -147,8 +147,9 @@ mod tests {
         LogId { leader_id: LeaderId { term, node_id: 1 }, index }
     }
 
-    /// Returns the first lost index of a replica that has purged entries 0 to 4, and has entries 5 to 7 of
-    /// term 2 and 8 to 12 of term 4, of which entry 10 is committed.
+    /// Compares a leader's `entries` with a replica that has purged entries 0 to 4, and has entries 5 to 7
+    /// of term 2 and 8 to 12 of term 4, of which entry 10 is committed. Returns the first index that the
+    /// replica finds lost.
     fn first_lost(entries: &[LogId]) -> Option<u64> {
         let check = DivergenceCheck::default();
         let own_entry = |index| (5..=12).contains(&index).then(|| id(if index < 8 { 2 } else { 4 }, index));

@@ -69,6 +69,8 @@ mod tests {
         };
         assert_eq!(pause_after(1 << 30).await, 0);
         throttle.set_limit(Some(1000));
+
+        // At 1,000 bytes per second, the first 500 bytes fit into the burst of 500 ms.
         assert_eq!((pause_after(500).await, throttle.is_slowing()), (0, false));
         assert_eq!((pause_after(250).await, throttle.is_slowing()), (250, true));
         assert_eq!(pause_after(1 << 30).await, WRITE_PAUSE_MAX.as_millis());

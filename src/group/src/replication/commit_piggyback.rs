@@ -168,6 +168,7 @@ mod tests {
 
     const HEARTBEAT: Duration = Duration::from_millis(100);
 
+    /// Returns the payload of an entry with `count` commands of a little over 500 bytes each.
     fn deletes(count: usize) -> Payload {
         let mut packer = BatchBuilder::new();
         let key = Key::new(0, &[b'k'; 500]).unwrap();
@@ -178,8 +179,9 @@ mod tests {
         Payload::Normal(packer.finish(0, 0))
     }
 
-    /// Returns when each request is produced if the stream is polled continuously. A request is given as its
-    /// previous and last index. `newest` is the last index in the log.
+    /// Returns when each request is produced if the stream is polled continuously. A request is given as
+    /// its previous and last index, so `(1, 1)` has no entries. `newest` is the last index in the log, and
+    /// `awaits` is whether the follower needs commit indexes promptly.
     async fn made(requests: &[(u64, u64)], payload: Payload, newest: u64, awaits: bool) -> Vec<Duration> {
         let (_log, submitted) = watch::channel(newest);
         let (_follower, awaits_commits) = watch::channel(awaits);
@@ -235,6 +237,8 @@ mod tests {
         let requests = [(0, 1), (1, 2), (2, 3), (3, 3)];
         assert_eq!(commits(&requests, deletes(1), false).await, [0, 0, 0, 3]);
         assert_eq!(commits(&requests, deletes(1), true).await, [0, 1, 2, 3]);
+
+        // One such entry is below `COMMIT_DELAY_BYTES_MAX`, and two are above it.
         assert_eq!(commits(&requests, deletes(COMMIT_DELAY_BYTES_MAX / 800), false).await, [0, 0, 2, 3]);
         // The last request follows a pause of a heartbeat interval.
         assert_eq!(commits(&[(1, 2), (2, 3), (3, 4)], deletes(1), false).await, [1, 1, 3]);

@@ -384,6 +384,8 @@ mod tests {
     fn heartbeats_are_not_timed_and_failures_are_counted() {
         let all = AppendTimes::default();
         let took = Duration::from_millis(3);
+
+        // An append without entries is a heartbeat.
         for (entries, responded) in [(true, true), (false, true), (true, false), (false, false)] {
             all.of(2).counts.lock().count(entries, responded, took);
         }

@@ -133,7 +133,8 @@ mod tests {
         assert_eq!(throttle.reserve(1, at(9000)), at(10_000));
     }
 
-    /// Returns the rates of a transfer in MiB/s, for a latency in ms that depends on the rate.
+    /// Returns the rates of a transfer in MiB/s, one for each second, for a latency in ms that depends on
+    /// the rate. Clients write `write_mib` MiB/s, and their usual latency is 1 ms.
     fn rates(write_mib: u64, max_mib: u64, latency_ms: impl Fn(u64) -> u64) -> Vec<u64> {
         let throttle = SnapshotThrottle::new(max_mib * MIB);
         let second = Duration::from_secs(1);
@@ -152,6 +153,7 @@ mod tests {
 
     #[tokio::test]
     async fn rate_grows_to_the_maximum_while_latency_is_unaffected() {
+        // The rate starts at `SNAPSHOT_RATE_INITIAL`, and grows by half in each period.
         assert_eq!(rates(0, 100, |_| 1)[..5], [32, 48, 72, 100, 100]);
     }
 
@@ -159,6 +161,8 @@ mod tests {
     async fn rate_backs_off_when_latency_suffers_but_outruns_the_writes() {
         let congested = |rate| if rate > 10 { 50 } else { 1 };
         assert!(rates(0, 1000, congested)[2..].iter().all(|rate| (5..=16).contains(rate)));
+
+        // The rate never falls below twice that of the writes.
         assert!(rates(12, 1000, congested).iter().all(|&rate| rate >= 24));
     }
 

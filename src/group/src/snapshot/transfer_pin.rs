@@ -270,6 +270,9 @@ mod tests {
         let (_dir, pin, outgoing, [first, _]) = outgoing();
         outgoing.begin(2, &first);
         outgoing.begin(3, &first);
+
+        // The log is retained from index 50 even without the pin. The closure gives each follower's last
+        // index.
         outgoing.release_if_caught_up(50, |_| Some(60));
         assert!(pin.get().is_some(), "no follower has it yet");
         outgoing.done(2, &first);
@@ -290,6 +293,8 @@ mod tests {
         outgoing.begin(2, &first);
         outgoing.done(2, &first);
         outgoing.release_if_caught_up(50, |_| Some(10));
+
+        // The pin lasts one second longer than `SNAPSHOT_RESUME_WITHIN`.
         let after_timeout = Instant::now() + SNAPSHOT_RESUME_WITHIN + Duration::from_secs(2);
         assert_eq!((outgoing.pinned_index(None, after_timeout), pin.get().is_none()), (None, true));
         outgoing.begin(3, &second);
@@ -323,6 +328,8 @@ mod tests {
     async fn purging_past_the_snapshot_releases_it() {
         let (_dir, pin, outgoing, [first, _]) = outgoing();
         outgoing.begin(2, &first);
+
+        // The first argument is the last purged index.
         assert_eq!(outgoing.pinned_index(Some(10), Instant::now()), Some(10));
         assert_eq!((outgoing.pinned_index(Some(11), Instant::now()), pin.get().is_none()), (None, true));
     }
@@ -343,6 +350,8 @@ mod tests {
     async fn slow_install_keeps_the_pin() {
         let (_dir, _, outgoing, [first, _]) = outgoing();
         outgoing.begin(2, &first);
+
+        // A follower that has all chunks is installing the snapshot, for as long as its stream is open.
         let stream = outgoing.open_stream(2, &first, first.chunks());
         let much_later = Instant::now() + 10 * SNAPSHOT_RESUME_WITHIN;
         assert_eq!(outgoing.pinned_index(None, much_later), Some(10));
@@ -356,6 +365,8 @@ mod tests {
         let later = Instant::now() + SNAPSHOT_RESUME_WITHIN;
         outgoing.begin(2, &first);
         assert_eq!(outgoing.pinned_index(None, later), Some(10));
+
+        // The pin lasts one second longer than `SNAPSHOT_RESUME_WITHIN`.
         let after_timeout = later + Duration::from_secs(2);
         assert_eq!((outgoing.pinned_index(None, after_timeout), pin.get().is_none()), (None, true));
     }

@@ -151,6 +151,8 @@ async fn acknowledged_async_write_is_applied_when_a_large_reply_fills_the_entry(
             let large_reply = leader.propose(asynchronous(Command::Get(Get::full(key("large")))));
             let (_, written) =
                 tokio::join!(biased; large_reply, leader.propose(asynchronous(set("k", attempt))));
+
+            // An early acknowledgement has the reply `Done`, because the write has not been applied yet.
             if written.is_ok_and(|written| written.replies == [Reply::Done]) {
                 return attempt;
             }

@@ -43,6 +43,8 @@ async fn failover_waits_for_a_promised_lease() {
     let old = rig.leader().await;
     rig.write(&VOTERS, set("key", "old")).await;
     let requested_at = Instant::now();
+
+    // Followers promise a lease only when the leader requests one, which this lease read makes it do.
     read(&rig.at(old), "key", true).await.unwrap();
     rig.isolate(old);
     rig.leader_of(&rig.others(&[old])).await;
@@ -94,6 +96,8 @@ async fn voters_retry_after_a_failed_campaign() {
     let follows = |voter: &NodeId| rig.at(*voter).inbound.election.seen().lost_leader().is_some();
     assert!(voters.iter().all(follows), "they follow their leader");
     let term = rig.at(old).status().metrics().current_term + 1;
+
+    // The voters grant their votes in a campaign that was never started, so this term gets no leader.
     for voter in &voters {
         rig.grant(*voter, voters[0], term).await;
     }
@@ -121,6 +125,8 @@ async fn own_campaign_does_not_override_leases() {
     let group = rig.at(one);
     let election = &group.inbound.election;
     until("it sees the leader gone", || election.lost_leader().is_some()).await;
+
+    // This lease read makes `other` promise a lease to the leader.
     read(&rig.at(leader), "key", true).await.unwrap();
     let before = rig.at(other).status().metrics().vote;
     election.campaign(election.lost_leader().unwrap()).await;
@@ -138,6 +144,8 @@ async fn late_heartbeat_of_a_deposed_leader_is_ignored() {
     let [leader, other] = rig.others(&[old])[..] else { panic!("three nodes") };
     let vote: Vote = rig.at(old).status().metrics().vote;
     rig.at(old).members().transfer_to(leader, Instant::now() + LONG).await.unwrap();
+
+    // `silence_of` is `Some` only for the node that the replica regards as its leader.
     until("the third voter follows", || rig.at(other).inbound.silence_of(leader).is_some()).await;
     let late: AppendEntriesRequest<TypeConfig> =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
@@ -159,6 +167,8 @@ async fn a_vote_that_was_not_stored_is_not_reported() {
     rig.write(&VOTERS, set("key", 1)).await;
     rig.converged(&VOTERS).await;
     rig.isolate(follower);
+
+    // With its log closed, the replica cannot store the vote in the heartbeat below.
     rig.log(follower).close().unwrap();
     let replica = rig.at(follower);
     let unstored = replica.status().metrics().current_term + 100;

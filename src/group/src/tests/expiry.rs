@@ -1,4 +1,6 @@
-//! Tests of key expiry: group time decides it, and the leader's clock only triggers ticks.
+//! Tests of key expiry. Group time, the clock that advances with the group's log entries, decides it. The
+//! leader's clock only triggers *ticks*: entries that advance group time. A key is *overdue* if it has
+//! expired by the leader's clock, but not yet in group time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +36,7 @@ fn assert_consistent_with_time(lookups: &QueryResult, expiry_time: u64) {
     assert_eq!(seen, lookups.time_ms < expiry_time, "expiry time {expiry_time}: {lookups:?}");
 }
 
+/// Reads at every node until 50 reads have found the key expired, and asserts that it never comes back.
 async fn read_until_expired(rig: Arc<TestGroup>, expiry_time: u64, lease: bool) {
     let mut expired = 0;
     let ends = Instant::now() + LONG;

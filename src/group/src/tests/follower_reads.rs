@@ -46,6 +46,8 @@ async fn follower_applies_a_read_index_without_another_append() {
     let before = rig.at(leader).status().metrics().last_log_index;
     let has_entry = move |replica: &Group| replica.status().metrics().last_log_index > before;
     let watched = Arc::clone(&replica);
+
+    // The follower gets the entry, but no later append that would report the commit.
     rig.filter(follower).drop_if(move |seen| seen.service == wire::APPEND && has_entry(&watched));
     rig.write(&[leader], set("key", "new")).await;
     until("the follower has the entry", || has_entry(&replica)).await;
@@ -77,6 +79,8 @@ async fn follower_declines_a_key_that_is_due_by_the_leaders_time() {
     let found = replica.reads().read_stale(&one_key("key")).into_lookups().next();
     let Some(Lookup::Hit(entry)) = found else { panic!("{found:?}") };
     let expiry_time = entry.expiry_time.unwrap();
+
+    // `read_confirmed` takes the leader's time, and returns `None` if the read must go to the leader.
     assert_eq!(
         replica.reads().read_confirmed(&one_key("key"), expiry_time - 1).unwrap().time_ms,
         expiry_time - 1

@@ -47,6 +47,7 @@ impl State {
     }
 }
 
+/// Returns a write that is larger than a heartbeat, so that `impair` can distinguish them by size.
 fn large_write() -> Command {
     let digits = (0..HEARTBEAT_BYTES_MAX).map(|number| format!("{:x}", number.wrapping_mul(2_654_435_761)));
     set("key", digits.collect::<String>())
@@ -86,6 +87,7 @@ async fn start(shape: Shape) -> TestGroup {
     rig
 }
 
+/// Puts the group into `state`. A lagging node gets no large append, and cannot campaign or lead.
 fn impair(rig: &TestGroup, state: State) {
     for node in rig.others(&[]) {
         rig.filter(node).drop_if(move |seen| match seen.service {
@@ -110,6 +112,8 @@ async fn assert_writable(rig: &TestGroup, nodes: &[NodeId], is_writable: bool, c
     assert_eq!(written.is_ok(), is_writable, "{case}");
 }
 
+/// Asserts that the reported health matches `state`, and that the loss of one more node stops writes
+/// exactly if the report calls that node essential.
 async fn compare(state: State) {
     let rig = start(state.shape).await;
     let up = state.up();

@@ -79,6 +79,8 @@ async fn late_responses_do_not_confirm_a_later_read() {
         assert!(poll!(&mut reading).is_pending());
         // openraft handles messages in order, so the read has started when this returns.
         group.leadership.raft.with_raft_state(|_| ()).await.unwrap();
+
+        // The attempt proves something only if the old leader has accepted the late responses.
         let counts = deposed.deliver_responses().await;
         assert!(
             poll!(&mut reading).is_pending(),

@@ -124,6 +124,8 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
     register.grow(&rig, &VOTERS).await;
     rig.cut(leader, b);
     pass(rig.lease()).await;
+
+    // B is cut off from the leader, so this lease depends on A's promise alone.
     soon(rig.at(leader).reads().read_index(LeadershipProof::Lease)).await.unwrap();
     rig.cut(leader, a);
     rig.restart(a).await;
@@ -146,6 +148,8 @@ async fn a_lease_outlives_the_restart_of_a_voter_that_granted_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn leader_trusts_no_longer_lease_than_its_voters_have_promised() {
     const LEADER: NodeId = 1;
+
+    // The leader's own lease is 20 s, of which reads use four fifths. Its voters promise only 1 s.
     let settings = |node| if node == LEADER { crate::settings(40, 10_000, 20_000) } else { with_lease(1000) };
     let rig = TestGroup::start_with(3, settings).await;
     assert_eq!(rig.leader().await, LEADER);

@@ -19,6 +19,7 @@ const WHILE: Duration = Duration::from_millis(250);
 /// A lease in ms that keeps the leader on a busy machine.
 const LEASE: u64 = 10_000;
 
+/// Returns the prepare of a pipeline's transaction, which locks the command's key until `commit(id)`.
 fn prepare(id: u128, command: Command) -> Command {
     let txn = Txn::new(Vec::new(), vec![command]);
     Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(id), txn) })
@@ -36,6 +37,8 @@ async fn overlapping_read_locks_do_not_keep_a_key_from_expiring() {
     let locking = Batch::new(&[set_for("key", 1, Expiry::AfterMs(10)), reader(1)]);
     let expiry_time = leader.propose(locking).await.unwrap().time_ms + 10;
     until("the expiry time passes", || leader.now_ms() > expiry_time).await;
+
+    // A second read lock must wait. Otherwise the expired key could stay locked, and so alive, forever.
     let next = Batch::new(&[reader(2)]);
     let mut waiting = pin!(leader.latches().await_keys(&next));
     assert!(poll!(&mut waiting).is_pending());
@@ -84,6 +87,9 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
         let write = Batch::new(&[command]);
         let mut writing = pin!(leader.latches().await_keys(&write));
         assert!(poll!(&mut writing).is_pending());
+
+        // While the write waits, a new reader of its key queues behind it, but a reader of another key does
+        // not.
         let next = reader(4, "key");
         let other = reader(5, "other");
         assert!(leader.latches().await_keys(&other).await.unwrap().is_empty());

@@ -214,6 +214,8 @@ async fn shutdown_wakes_content_waiters() {
     let rig = TestGroup::three().await;
     let group = rig.at(1);
     rig.converged(&VOTERS).await;
+
+    // Consume the pending notifications, so that only the shutdown can end the wait below.
     while tokio::time::timeout(rig.lease(), group.content_changed()).await.is_ok() {}
     group.shutdown().await;
     soon(group.content_changed()).await;

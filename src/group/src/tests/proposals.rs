@@ -30,6 +30,8 @@ async fn proposal_at_a_follower_is_not_appended() {
     }
     rig.write(&VOTERS, set("behind", 1)).await;
     rig.converged(&VOTERS).await;
+
+    // This shows that the search of the logs, on which `assert_nowhere` relies, finds keys at all.
     assert_eq!(rig.nodes_with_key("behind").len(), 3, "the log is searched in vain");
     rig.assert_nowhere("refused");
 }
@@ -56,6 +58,7 @@ async fn openraft_appends_nothing_that_it_forwards() {
     }
 }
 
+/// Writes a key directly through openraft, on the condition that the replica's leadership is `leader`.
 async fn written_as(
     group: &Group,
     leader: LeaderId,

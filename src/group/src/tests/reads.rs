@@ -81,11 +81,16 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
     rig.converged(&VOTERS).await;
     let follower = rig.others(&[leader, 4])[0];
     let term = rig.at(follower).reads().follows(leader).expect("it follows").term;
+
+    // No quorum can confirm the leader any more. But the leader and one follower of its term are a
+    // majority.
     for node in VOTERS {
         rig.filter(node).drop_if(|seen| {
             matches!(seen.service, wire::APPEND | wire::QUERY_VOTES | wire::VOTE | wire::POLL)
         });
     }
+
+    // `fresh_at` is the time from which a replica measures its staleness.
     let fresh_at = rig.at(leader).reads.fresh_at.load(Ordering::Acquire);
     assert_eq!(value(&read_for(&rig, leader, follower, term).await.unwrap()).as_deref(), Some("there"));
     assert_eq!(
@@ -93,6 +98,8 @@ async fn read_index_for_a_voter_needs_no_quorum_round() {
         fresh_at,
         "the follower's confirmation may be stale"
     );
+
+    // None of these confirms the leader: another term, node 4, which is no voter, or the leader itself.
     let other_proofs = [(follower, term - 1), (follower, term + 1), (4, term), (leader, term)];
     for (node, term) in other_proofs {
         let result = tokio::time::timeout(WHILE, read_for(&rig, leader, node, term)).await;
@@ -226,6 +233,8 @@ async fn concurrent_reads_share_one_round_trip_to_each_voter() {
     for found in soon(join_all(reads)).await {
         assert_eq!(value(&found.unwrap()).as_deref(), Some("there"));
     }
+
+    // A leader confirms its leadership for reads by querying the current votes of the voters.
     assert_eq!(rig.filter(one).seen(wire::QUERY_VOTES).len(), 1);
 }
 
@@ -285,6 +294,8 @@ async fn replica_confirms_its_leader_only_while_it_is_open() {
 async fn lagging_metrics_do_not_hide_a_membership_change() {
     let (rig, leader, _) = converged_group(4).await;
     let replica = rig.at(leader);
+
+    // Metrics that are kept from before the change stand for metrics that lag.
     let lagging = replica.status().metrics();
     assert!(replica.reads().view_from(&lagging, lagging.vote.leader_id).is_some());
     soon(replica.members().add_learner(4)).await.unwrap();

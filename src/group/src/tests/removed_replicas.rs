@@ -1,5 +1,5 @@
 //! Tests of replica removal: a removed node frees its disk space, votes as if it still had its log, and
-//! starts afresh when it is added again.
+//! starts afresh when it is added again. Its *log floor* is the position at which its deleted log ended.
 
 use std::collections::BTreeSet;
 
@@ -38,6 +38,7 @@ async fn purge(rig: &TestGroup, nodes: &[NodeId]) {
     }
 }
 
+/// Returns whether the node's log has a purge point, and whether it has a last entry.
 fn bounds(rig: &TestGroup, node: NodeId) -> (bool, bool) {
     let LogBounds { purged, last } = rig.log(node).bounds(GROUP).unwrap();
     (purged.is_some(), last.is_some())
@@ -148,6 +149,8 @@ async fn replica_below_its_log_floor_does_not_campaign() {
     let leader = rig.leader().await;
     let [short, other] = rig.others(&[leader])[..] else { panic!("three nodes") };
     rig.at(short).shutdown().await;
+
+    // No log ever reaches this floor.
     let far = LogFloor::from(EntryId { term: u64::MAX, node: 1, index: 1 });
     rig.reopen_cleared(short, Some(far)).await;
     rig.isolate(leader);
@@ -171,6 +174,8 @@ async fn leader_stays_until_a_rejoined_transferee_reaches_its_log_floor() {
     soon(leader.members().remove_voter(FOURTH)).await.unwrap();
     let floor = rig.clear(FOURTH).await;
     rig.reopen_cleared(FOURTH, Some(floor)).await;
+
+    // The rejoined replica applies nothing, so it does not reach its floor.
     let paused = Paused::at(&rig.at(FOURTH));
     promote(&rig, &[FOURTH]).await;
 

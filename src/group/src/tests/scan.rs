@@ -95,6 +95,8 @@ async fn page_is_consistent_with_its_time() {
     };
     let ends = Instant::now() + LONG;
     let mut expired = 0;
+
+    // Read until 50 pages have lacked the key, to see whether it comes back.
     while expired < 50 {
         assert!(Instant::now() < ends, "it never expired");
         let Ok(result) = seek(&rig.at(rig.leader().await), &page(), true).await else { continue };

@@ -107,6 +107,8 @@ async fn log_after_a_snapshot_is_retained_for_its_receiver() {
     let installed = Arc::new(AtomicBool::new(false));
     let ended = installed.clone();
     let mut ending = false;
+
+    // Drop everything after the end of the snapshot, so that the follower gets no later entries.
     rig.filter(behind).drop_if(move |seen| {
         ending |= seen.service == wire::SNAPSHOT_END;
         ended.store(ending, Ordering::Relaxed);
@@ -238,6 +240,8 @@ async fn stray_messages_are_rejected_and_corrupt_chunks_end_the_stream() {
     assert!(peer.end(stream).await.is_err(), "it is not whole");
     peer.chunk(stream, 1).await.unwrap();
     let mut frame = peer.snapshot.read_raw(2).unwrap().to_vec();
+
+    // Flip one bit, so that the chunk fails its checksum.
     *frame.last_mut().unwrap() ^= 1;
     assert!(peer.frame(stream, 2, &frame).await.is_err());
     assert!(peer.chunk(stream, 2).await.is_err(), "the stream is gone");

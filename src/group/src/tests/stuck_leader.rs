@@ -61,6 +61,8 @@ async fn leader_with_a_stuck_disk_steps_down() {
         released.recv().unwrap_err();
     });
     let entry = LogEntry { id: EntryId { term: 1, node: 1, index: 0 }, kind: 0, payload: Bytes::new() };
+
+    // All groups share the writer thread, so an entry of another group blocks it without changing this log.
     rig.log(leader).append(GROUP + 1, vec![entry], block).await.unwrap();
     soon(blocked).await.unwrap();
     assert_steps_down(&rig, leader).await;

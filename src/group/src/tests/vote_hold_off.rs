@@ -120,6 +120,8 @@ async fn a_restarted_voter_remembers_its_vote() {
     let voted = rig.at(voter).status().metrics().vote;
     let restarted_at = rig.restart(voter).await;
     until("it knows its vote again", || rig.at(voter).status().metrics().vote >= voted).await;
+
+    // Wait out the hold-off, so that only the stored vote can cause the refusal.
     tokio::time::sleep_until(restarted_at + rig.lease()).await;
     rig.join(voter, rival);
     let older = Vote::new(later.vote.leader_id.term - 1, rival);

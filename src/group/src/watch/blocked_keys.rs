@@ -298,6 +298,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiters_wake_in_fifo_order_one_per_change() {
         let list = |version| Some(CollectionState { version, len: 3, is_stream: false });
+
+        // The waiters arrive at the same instant, so their numbers decide the order.
         let (mut blocked, [_, first, second]) = blocked_key([2, 0, 1]);
         for _ in 0..3 {
             blocked.wake_ready(list(7));
@@ -306,6 +308,9 @@ mod tests {
         assert_eq!(blocked.clients.len(), 2);
         blocked.wake_ready(list(8));
         second.notified().await;
+
+        // The second waiter pops nothing, so the third is woken after the timeout although the version is
+        // the same.
         tokio::time::advance(WAKEUP_TIMEOUT).await;
         blocked.wake_ready(list(8));
         assert!(blocked.clients.is_empty(), "the second hint was not used");
@@ -324,10 +329,16 @@ mod tests {
         tokio::time::advance(WAKEUP_TIMEOUT).await;
         blocked.wake_ready(list(7, 1));
         assert_eq!(blocked.clients.len(), 99);
+
+        // The queue is long, so 40 more waiters are woken, one for each element. Repeating the check wakes
+        // no more.
         for _ in 0..3 {
             blocked.wake_ready(list(9, 40));
         }
         assert_eq!(blocked.clients.keys().next(), Some(&(last_attempt, 41)));
+
+        // Ten clients have popped, and the other 30 will take what is left. Every change still wakes one
+        // waiter.
         blocked.wake_ready(list(19, 30));
         assert_eq!(blocked.clients.len(), 58, "the remaining elements already have woken clients");
     }

@@ -312,6 +312,9 @@ mod tests {
         ChangeRecord { kind: ChangeKind::Put(key), version: number, revision: Revision(number), time_ms: 0 }
     }
 
+    /// Returns a query for the changes after item `item` of log entry `index`, to keys with the prefix
+    /// `keys`. An item of `u32::MAX` is the end of the entry. The two zero bytes before the prefix are
+    /// namespace 0.
     fn after(index: u64, item: u32, keys: &[u8]) -> ChangesAfter {
         let keys = WatchedKeys::Prefix([&[0, 0], keys].concat());
         ChangesAfter::new(Some(ChangePosition { index, item }), keys)
@@ -361,6 +364,9 @@ mod tests {
         let recent = ChangeBuffer::new(Arc::default());
         let mut packer = BatchBuilder::new();
         recent.add(0, vec![]);
+
+        // A group skips versions after a majority has lost entries. That shifts all later positions, so the
+        // plain index 5 below is a position from before the loss.
         packer.push(&Command::SkipVersions(SkipVersions));
         map.apply(&packer.finish(1, 1)).unwrap();
         for index in 1..=9 {
@@ -376,10 +382,14 @@ mod tests {
         let map = TtlMap::new();
         let recent = ChangeBuffer::new(Arc::default());
         recent.add(8, vec![put(1)]);
+
+        // A page of `None` means that the changes after the position are no longer available.
         let page = |applied, index| recent.page(&map, applied, &after(index, u32::MAX, b""));
         assert_eq!(versions(page(8, 7)), Some(vec![1]));
         assert_eq!(page(8, 6), None, "earlier entries were replayed at startup");
         assert_eq!(page(9, 8), None, "the next entry was not buffered either");
+
+        // Fill the buffer, so that it drops entry 8.
         let many = (recent.shared.bytes_max / bytes_of(&put(1))) as u64;
         for index in 9..9 + many {
             recent.add(index, vec![put(index)]);
