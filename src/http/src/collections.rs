@@ -84,6 +84,8 @@ mod tests {
         assert_json("rpush", &[b"b", b"a"], r#"{"value":["b","a"]}"#);
         assert_json("sadd", &[b"a"], r#"{"value":["a"]}"#);
         assert_json("zadd", &[b"1.5", b"a", b"inf", b"b"], r#"{"value":[["a",1.5],["b","inf"]]}"#);
+
+        // Internally, `xadd` takes the current time as an extra, last argument.
         let time = &[0; 8];
         assert_json("xadd", &[b"1-1", b"f", b"v", time], r#"{"value":[["1-1",["f","v"]]]}"#);
         assert_json("rpush", &[b"a", b"\xff"], r#"{"value_b64":["YQ==","/w=="]}"#);

@@ -192,6 +192,8 @@ mod tests {
         for tag in foreign {
             assert_eq!(if_match(tag), Ok(Condition::Version(NO_VERSION)), "{tag}");
         }
+
+        // Tags that can never match are ignored, which leaves one.
         assert_eq!(if_match("\"2-gzip\" , W/\"2\",\"7\""), Ok(Condition::Version(7)));
     }
 

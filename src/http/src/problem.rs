@@ -273,6 +273,8 @@ mod tests {
     fn unset_fields_are_omitted() {
         let error = Error::of_read(ErrorKind::Miss, "no such key");
         let body = serde_json::to_value(Problem::from_error(&error, None)).unwrap();
+
+        // Only `type`, `title`, `status` and `detail` remain.
         assert_eq!(body.as_object().unwrap().keys().count(), 4, "{body}");
     }
 
@@ -280,6 +282,8 @@ mod tests {
     fn retry_after_and_etag_headers_are_set() {
         let busy =
             ApiError(Error::not_applied(ErrorKind::QueueFull, "full").retry_after_ms(1_200)).into_response();
+
+        // `Retry-After` is in seconds, rounded up.
         assert_eq!(busy.headers()[header::RETRY_AFTER], "2");
         let quiet = ApiError(Error::of_read(ErrorKind::NotReady, "starting")).into_response();
         assert_eq!(quiet.headers()[header::RETRY_AFTER], "1");

@@ -190,6 +190,7 @@ mod tests {
 
     #[test]
     fn elements_inside_strings_are_not_counted() {
+        // The count is that of `{`, `[` and `,` outside strings.
         assert_eq!(count_elements(br#"{"a,\"[":[1,2,"\\"],"b":3}"#), 5);
     }
 
@@ -210,6 +211,8 @@ mod tests {
         for good in ["application/json", "Application/JSON; charset=utf-8", "application/merge-patch+json"] {
             assert!(check(good), "{good}");
         }
+
+        // This is the default type of `curl -d`.
         assert!(check("application/x-www-form-urlencoded"));
         for bad in ["text/plain", "application/xml", "", "image/json"] {
             assert!(!check(bad), "{bad}");

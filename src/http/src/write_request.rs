@@ -301,6 +301,7 @@ mod tests {
 
     use super::*;
 
+    /// The size limit of a value, in bytes.
     const MAX: usize = 8;
 
     fn put(text: &str) -> Result<WriteOperation> {

@@ -119,6 +119,9 @@ mod tests {
         for position in [1, 0xff, 0x3fff_ffff_ffff] {
             assert_eq!(decode_cursor(&encode_cursor(position)), Ok(position));
         }
+
+        // A cursor is 8 bytes in unpadded base64: the format 1, and a position other than 0. The long texts
+        // here have position 0, format 2, a ninth byte, and padding.
         for bad in ["", "0", "AQ", "AQAAAAAAAAA", "AgAAAAAAAAE", "AQAAAAAAAAEA", "AQAAAAAAAAE=", "?"] {
             assert_eq!(decode_cursor(bad).unwrap_err().kind, ErrorKind::BadRequest, "{bad}");
         }

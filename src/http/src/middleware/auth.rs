@@ -139,6 +139,9 @@ mod tests {
         };
         assert_eq!(token_of("Bearer a_b-c"), Some(b"a_b-c".to_vec()));
         assert_eq!(token_of("bEARER  a "), Some(b"a".to_vec()));
+
+        // This is "a:b:c" in base64, and `token_of` joins the user and the password. "YQ==" below is "a",
+        // without a colon.
         assert_eq!(token_of("Basic YTpiOmM="), Some(b"ab:c".to_vec()), "the first colon ends the user");
         for none in ["", "Bearer", "Bearera", "Basic YQ==", "Digest YTpi", "a"] {
             assert_eq!(token_of(none), None, "{none}");

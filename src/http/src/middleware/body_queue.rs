@@ -63,6 +63,8 @@ mod tests {
     #[tokio::test]
     async fn body_waits_for_capacity_and_for_earlier_bodies() {
         let queue = BodyQueue::default();
+
+        // The arguments are the body's size and the capacity. A body above the capacity is admitted alone.
         let first = queue.admit(6, 10).await;
         let mut large = pin!(queue.admit(1000, 10));
         let mut small = pin!(queue.admit(1, 10));

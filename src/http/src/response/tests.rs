@@ -73,6 +73,8 @@ fn body(response: &KeyResponse<'_>) -> Value {
 fn entry_is_serialised_as_documented() {
     let target = namespaced_key(b"user:42");
     let read = read(Some(entry()));
+
+    // `expires_in_ms` is the entry's expiry time less the time of the read: 40,120 - 11,000.
     let expected = json!({
         "ns": "default", "key": "user:42", "value": {"name": "Ann"}, "version": 734,
         "created_ms": 10_000, "modified_ms": 10_500, "expires_in_ms": 29_120,
