@@ -111,6 +111,8 @@ mod tests {
         let mut deadline = Deadline::on_worker(now, timeout);
         deadline.renew();
         assert_eq!(deadline.at(), now + timeout);
+
+        // The estimate allows the next attempt twice the time of the previous one.
         assert_eq!(deadline.after_another_attempt(timeout), now + 3 * timeout);
         deadline.exclude(2 * WORKER_EXTENSION_MAX);
         deadline.renew();

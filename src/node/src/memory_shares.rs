@@ -145,6 +145,8 @@ mod tests {
 
     #[test]
     fn groups_cover_the_excess_of_others_and_never_exceed_their_shares() {
+        // Two groups have a share of 1,000 bytes each. If one clearly exceeds its share, the other gets
+        // what it uses, plus half of the node's free memory or minus half of what is missing.
         let quotas = |used: [u64; 2]| adjust_to_usage(&used.map(|used| (1000, used)));
         assert_eq!(quotas([500, 500]), [1000, 1000]);
         assert_eq!(quotas([1010, 1000]), [1000, 1000]);
@@ -159,7 +161,8 @@ mod tests {
         let shares = MemoryShares::of(&metadata, &(1..=4).map(|node| (node, 1 << 30)).collect());
         let lent = keys_bytes_max(1 << 30) - keys_bytes_max(1 << 30) / UNLENT_DIVISOR;
         let quota = |used: [u64; 4]| shares.borrowed_quota(1, &(1..).zip(used).collect());
-        // Each node of group 1 has two of the other three.
+        // Each node of group 1 has two of the other three groups, so the fullest has 20 + 30 bytes of
+        // theirs. The group's own 9 bytes do not count.
         assert_eq!(
             [quota([9, 0, 0, 0]), quota([9, 10, 20, 30]), quota([9, 0, 1 << 30, 0])],
             [lent, lent - 50, 0]

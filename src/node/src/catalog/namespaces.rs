@@ -385,6 +385,9 @@ mod tests {
     #[test]
     fn database_numbers_exist_only_once_assigned() {
         let mut metadata = bootstrap(1, 1).initial_metadata();
+
+        // The numbers below 1024 (`NUMBERED_NAMESPACES`) always exist, and new namespaces get those from
+        // 1024 on. `resolve` finds or creates a namespace, optionally with a given number.
         assert_eq!(metadata.namespace("1024"), None);
         assert_eq!(resolve(&mut metadata, "a", None), Ok(1024));
         assert_eq!((metadata.namespace("1024"), metadata.namespace("1025")), (Some(1024), None));
@@ -400,6 +403,9 @@ mod tests {
         assert_eq!(resolve(&mut metadata, "a", Some(3)), Ok(3));
         assert_eq!(resolve(&mut metadata, "deleted", None), Ok(1024));
         metadata.namespaces.remove("deleted");
+
+        // In order: the name has another number, the number has another name, 0 is `default`, the name is
+        // itself another number, and the number belonged to a deleted namespace.
         for (name, db) in [("a", 4), ("b", 3), ("b", 0), ("5", 6), ("b", 1024)] {
             let refused = resolve(&mut metadata, name, Some(db)).map_err(|error| error.kind);
             assert_eq!(refused, Err(ErrorKind::Conflict), "{name} {db}");

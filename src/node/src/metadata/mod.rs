@@ -731,12 +731,17 @@ mod tests {
         let mut metadata = bootstrap(3, 1).initial_metadata();
         let old = metadata.nodes[&1].spec(1);
         let new = NodeSpec { id: 4, ..old.clone() };
+
+        // Node 4 takes node 1's address and so replaces it. A late join request of node 1 must not reverse
+        // that.
         for spec in [&new, &old] {
             metadata.admit(spec, None).unwrap();
             metadata.replace_predecessors(spec);
             assert_eq!(metadata.replaced, BTreeSet::from([1]));
             assert_eq!(metadata.drained, metadata.replaced);
         }
+
+        // Node 1 returns at another address, so it has only moved.
         metadata.admit(&NodeSpec { peer: "127.0.0.2:7001".to_owned(), ..old }, None).unwrap();
         assert!(metadata.replaced.is_empty() && metadata.drained.is_empty());
     }
@@ -780,6 +785,8 @@ mod tests {
 
     #[test]
     fn size_is_forgotten_after_a_merge_or_a_return_to_automatic_groups() {
+        // The size is the number of nodes for which the groups were last planned, and the groups wanted for
+        // them.
         let size_after = |change: fn(&mut ClusterMetadata)| {
             let mut metadata = bootstrap(6, 2).initial_metadata();
             change(&mut metadata);
@@ -815,6 +822,7 @@ mod tests {
 
     #[test]
     fn only_an_operators_change_fixes_the_number_of_groups() {
+        // An operation has a reason only if the cluster started it automatically.
         let stays_automatic = |kind: OperationKind, reason: Option<&str>| {
             let mut metadata = bootstrap(3, 2).initial_metadata();
             let reason = reason.map(str::to_owned);
@@ -868,6 +876,8 @@ mod tests {
     #[test]
     fn wiped_or_removed_id_cannot_rejoin() {
         let mut metadata = bootstrap(3, 3).initial_metadata();
+
+        // `bootstrap` gives node 2 the data directory with the id "disk-2".
         assert_eq!(metadata.admits(2, Some("disk-2")), Ok(()));
         assert_eq!(metadata.admits(2, Some("fresh")), Err(JoinRejection::OtherDisk(2)));
         metadata.remove_node(2);

@@ -58,6 +58,8 @@ mod tests {
 
     #[test]
     fn cpu_time_is_parsed_after_any_command_name() {
+        // A line of `/proc/self/stat` for a command called "a ) b". Fields 14 and 15 are the user and
+        // system time.
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 41 17 0 0 20 0 5 0 99 1000 50";
         assert_eq!(cpu_ticks(stat), Some([41, 17]));
         assert_eq!(cpu_ticks("7 (a) S 1"), None);

@@ -178,6 +178,8 @@ mod tests {
 
     #[test]
     fn entry_is_unchanged_only_if_it_predates_the_read() {
+        // When the read began, group 2 was known to be at revision 20. In the `local` case, this node's
+        // replica also had version 23 of the key.
         let remote = KeyStart { group: 2, known_revision: Revision(20), condition: None };
         let local = KeyStart { condition: Some(Condition::Version(23)), ..remote };
         let of_txn = |entry| ReadOk { last_cross_group_commit: Revision(25), ..found(2, 25, Some(entry)) };

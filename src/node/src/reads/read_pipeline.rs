@@ -112,7 +112,8 @@ mod tests {
     use super::*;
     use crate::Consistency;
 
-    /// Counts reads that are given as their group, its revision, and whether the key is unchanged.
+    /// Returns how many leading reads count as executed in order; the others must be repeated. A read is
+    /// given as its group, that group's revision, and whether the key is unchanged.
     fn count(reads: &[(GroupId, u64, bool)]) -> usize {
         let found = |&(group, revision, _): &(GroupId, u64, bool)| {
             Ok(ReadOk {

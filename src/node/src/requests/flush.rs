@@ -144,6 +144,8 @@ mod tests {
     #[test]
     fn partial_flush_never_reports_not_applied() {
         let refused = || Error::not_applied(ErrorKind::NoLeader, "no leader");
+
+        // The second argument is the slots that have not been flushed yet.
         assert_eq!(clear_error(refused(), &SlotSet::all()).outcome, Some(Outcome::NotApplied));
         let left = SlotSet::all().without(&[700].into_iter().collect());
         assert_eq!(clear_error(refused(), &left).outcome, Some(Outcome::Unknown));

@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the result of a single write that got this response.
+    /// Returns the result of a single write that got this response, or `None` if it must be retried.
     fn result(response: Result<Reply>, deadline: Instant) -> Option<Result<WriteOk>> {
         let replies = response.map(|reply| Replies { time_ms: 5, replies: vec![reply] });
         final_result(1, replies, deadline)

@@ -101,6 +101,7 @@ impl OneCluster {
         (is_here || other_has_key).then(|| self.found(|found| found.state(&self.id, None, !is_here)))
     }
 
+    /// Merges a state that the other cluster's mirror has delivered.
     fn take(&mut self, state: &MirroredState, from: &Bytes) {
         let stamp = match self.found(|found| decide(&found, state, &self.id, from)) {
             MergeStep::Ignore => return,
@@ -162,6 +163,8 @@ fn mirror(all: impl IntoIterator<Item = (usize, Event)>, skew: u64) -> [OneClust
             }
         }
     }
+
+    // What one cluster merges is a change for its own mirror, so settling may take several passes.
     for _ in 0..20 {
         for (at, missed) in missed.iter_mut().enumerate() {
             while !clusters[at].read.is_empty() || !clusters[at].changes.is_empty() {

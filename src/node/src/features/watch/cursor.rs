@@ -126,6 +126,9 @@ mod tests {
             cursor.advance_to(group, ChangePosition { index, item });
         }
         assert_eq!(cursor.to_string().parse(), Ok(cursor.clone()));
+
+        // In base64, "AA" is an unknown format, "AQ" lacks the cluster's checksum, and "AQAAAAAB" names a
+        // group without a position.
         for bad in ["", "AA", "AQ", "AQAAAAAB", "*", &cursor.to_string()[1..]] {
             assert!(bad.parse::<WatchCursor>().is_err(), "{bad}");
         }
@@ -140,6 +143,8 @@ mod tests {
         assert_eq!(cursor.position(1), second);
         let mut other = WatchCursor::new("c");
         other.advance_to(2, first);
+
+        // `is_before` means behind in any group, so it can hold in both directions.
         assert!(cursor.is_before(&other) && other.is_before(&cursor));
         other.advance_all(&cursor);
         assert!(cursor.is_before(&other) && !other.is_before(&cursor));

@@ -213,6 +213,9 @@ mod tests {
             key_events: Some(events.parse().unwrap()),
             ..NamespaceSettings::default()
         };
+
+        // These are the flags of Redis's `notify-keyspace-events`: `K` and `E` are the two channels, `g` is
+        // the class of `del`, and `$` that of string commands. Namespace 4 sets none.
         metadata.settings.insert(0, settings("KEg"));
         metadata.settings.insert(3, settings("KE$"));
         metadata.settings.insert(4, NamespaceSettings::default());

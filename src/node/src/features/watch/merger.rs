@@ -204,6 +204,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns a group's page of changes, each with its version. The page is complete up to `version`.
     fn page(changes: Vec<(ChangeKind, u64)>, version: u64) -> UnorderedPage {
         let placed = (0..).zip(changes).map(|(index, (what, version))| PositionedChange {
             position: ChangePosition { index, item: 0 },
@@ -221,6 +222,8 @@ mod tests {
         ChangeKind::Put(Key::new(0, b"k").unwrap())
     }
 
+    /// Returns the arrival of slots that group `from` released at its revision `released`. The changes
+    /// after it must wait until that group has been read so far.
     fn acquired(from: GroupId, released: u64) -> ChangeKind {
         ChangeKind::AcquiredSlots(from, Revision(released), SlotSet::all())
     }
@@ -245,6 +248,8 @@ mod tests {
     #[test]
     fn destination_waits_for_the_rest_of_a_commit_that_spans_pages() {
         let new_owner = page(vec![(acquired(1, 7), 8), (put(), 9)], 9);
+
+        // Group 1's page is complete only up to revision 6, so more changes of revision 7 may follow.
         let pages = BTreeMap::from([(1, page(vec![(put(), 7)], 6)), (2, new_owner)]);
         assert_eq!(versions(ChangeMerger::new(WatchCursor::default()).merge(pages)), Some(vec![7]));
     }

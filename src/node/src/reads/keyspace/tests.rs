@@ -52,6 +52,8 @@ fn maps(metadata: &ClusterMetadata, keys: &[Key]) -> BTreeMap<GroupId, TtlMap> {
             packer.push(&Command::Set(set));
         }
         let mut map = TtlMap::new();
+
+        // Each map's time is its group's id, so a row's time shows from which group it came.
         map.apply(&packer.finish(u64::from(group), 0)).unwrap();
         (group, map)
     };

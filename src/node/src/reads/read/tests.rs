@@ -23,6 +23,7 @@ fn response_with(found: Lookup) -> GroupResponse {
     GroupResponse { reading, staleness_ms: Some(100) }
 }
 
+/// Returns the read's result, or `None` if it must be retried.
 fn take_result(read: Read, response: &mut GroupResponse, deadline: Instant) -> Option<Result<ReadOk>> {
     take_results(1, &[read], response, deadline).pop()
 }
