@@ -87,6 +87,7 @@ mod tests {
     use super::*;
 
     const SIZE: usize = 2 * ZERO_FILL_CHUNK;
+    /// The smallest batch that counts as large, and so causes no zero fill.
     const BULK: [u8; BULK_BATCH_BYTES as usize] = [1; BULK_BATCH_BYTES as usize];
 
     /// Returns a segment whose unwritten bytes are all 9.
@@ -107,12 +108,20 @@ mod tests {
     fn lazy_zero_fill_follows_only_small_batches_and_stops_at_eof() {
         let mut head = head(ZeroFill::Skipped);
         head.write(&mut BULK.into()).unwrap();
+
+        // Each batch has its own byte value. A run of 0 is zero fill or padding, and a run of 9 is
+        // untouched.
         assert_eq!(content(&head), [(1, BULK.len()), (9, SIZE - BULK.len())]);
         for _ in 0..2 {
             head.write(&mut vec![2; 8]).unwrap();
         }
+
+        // The first small batch has zero-filled one chunk, and the second has overwritten 8 of those zeros.
         let left = ZERO_FILL_CHUNK - BULK.len() - 8;
         assert_eq!(content(&head)[1..], [(2, 16), (0, ZERO_FILL_CHUNK - 8), (9, left)]);
+
+        // A large batch passes the zeros. Less than a chunk then remains to be filled after the next small
+        // one.
         head.write(&mut vec![3; ZERO_FILL_CHUNK]).unwrap();
         head.write(&mut vec![4; 8]).unwrap();
         assert_eq!(content(&head)[2..], [(3, ZERO_FILL_CHUNK), (4, 8), (0, left - 16)]);
@@ -124,6 +133,9 @@ mod tests {
         assert_eq!(head.next_zeros(), ZeroFill::Written);
         head.write(&mut BULK.into()).unwrap();
         assert_eq!(head.next_zeros(), ZeroFill::Skipped);
+
+        // A small batch brings the average below the limit. The fourth run, after the two batches and the
+        // padding, is untouched, because this segment counts as zero-filled already.
         head.write(&mut vec![2; 8]).unwrap();
         assert_eq!((head.next_zeros(), content(&head)[3].0), (ZeroFill::Written, 9));
     }

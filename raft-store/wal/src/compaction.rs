@@ -110,6 +110,9 @@ mod tests {
     #[test]
     fn each_entry_is_selected_once_in_limited_batches() {
         let half = RELOCATED_BYTES_PER_BATCH as u32 / 2;
+
+        // Segment 3 is compacted. Entries 6 and 7 fill one batch exactly, and entry 8 alone exceeds the
+        // limit.
         let all =
             [(1, 5, 9, 1), (1, 6, 3, half), (1, 7, 3, half), (1, 8, 3, 3 * half), (2, 1, 3, 1), (2, 2, 4, 1)];
         let index = index(all);
@@ -131,6 +134,7 @@ mod tests {
     /// The first entries of a group were moved earlier. They must not be examined with every batch.
     #[test]
     fn scan_is_limited_and_resumes_at_the_cursor() {
+        // Only the last entry is still in segment 3, and it is the 11th beyond the limit of one scan.
         let moved = SCANNED_ENTRIES_PER_BATCH as u64 + 10;
         let index = index((0..moved).map(|nth| (1, nth, 9, 1)).chain([(1, moved, 3, 1)]));
         let first = next(&index, 3, Cursor::default());

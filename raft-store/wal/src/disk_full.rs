@@ -133,6 +133,7 @@ mod tests {
     use crate::operation::Callback;
     use crate::record::{EntryId, LogEntry};
 
+    /// Returns an append that counts as 77 bytes. `number` identifies the operation in the assertions.
     fn append(number: u64, group: GroupId) -> LogOperation {
         let entry = LogEntry {
             id: EntryId { term: 1, node: 1, index: number },
@@ -142,6 +143,7 @@ mod tests {
         operation(number, LogChange::Append { group, entries: vec![entry], deferred: false })
     }
 
+    /// Returns a vote that counts as 40 bytes.
     fn vote(number: u64, group: GroupId) -> LogOperation {
         operation(number, LogChange::Vote { group, vote: vec![0; 11].into() })
     }

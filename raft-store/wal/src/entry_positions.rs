@@ -210,6 +210,7 @@ mod tests {
 
     #[derive(Debug, Clone)]
     enum Step {
+        /// The index, the term and the segment of an entry.
         Insert(u64, u64, u64),
         Truncate(u64),
         Purge(u64),
@@ -296,6 +297,8 @@ mod tests {
         let bytes: usize =
             entries.chunks.values().map(|slots| slots.capacity() * size_of::<EntrySlot>()).sum();
         assert_eq!(bytes as u64, 12 * entries.len());
+
+        // The term and the node of the leader are stored once for all entries, not in each slot.
         assert_eq!(entries.leaders, {
             let mut one = TermRuns::default();
             one.set(0, (1, 1), None);

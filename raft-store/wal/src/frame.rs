@@ -218,6 +218,8 @@ mod tests {
     #[test]
     fn every_bit_flip_is_detected() {
         let bytes = batch(SEGMENT_ID, 9, b"hello");
+
+        // The 5 bytes are those of "hello". The padding after them has no checksum.
         for bit in 0..(BATCH_HEADER_BYTES + 5) * 8 {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
@@ -233,6 +235,8 @@ mod tests {
     #[test]
     fn header_scan_skips_garbage_and_forged_headers() {
         let mut bytes = vec![0xa5; 16];
+
+        // A client does not know the log's salt, so a forged header has a wrong one.
         bytes.extend(batch(SegmentId { salt: 0, ..SEGMENT_ID }, 9, b"made by a client"));
         let at = bytes.len();
         bytes.extend(batch(SEGMENT_ID, 9, b"hello"));
@@ -255,6 +259,8 @@ mod tests {
     fn unsupported_version_error_names_the_file() {
         for version in [0, 2] {
             let mut bytes = header(SegmentId { segment: 7, salt: 1 });
+
+            // The version follows the 8 bytes of the magic number. Only version 1 is supported.
             bytes[8] = version;
             let error = check_header(7, &bytes).unwrap_err().to_string();
             let expected = format!("00000000000000000007.wal: unsupported log format {version}");

@@ -152,6 +152,8 @@ mod tests {
         EntryId { term: 1, node: 1, index }
     }
 
+    /// Returns the effect of writing an entry of 10 bytes to `segment`. Writing an index again moves the
+    /// entry.
     fn entry(index: u64, segment: u64) -> Effect {
         Effect::Entry { group: 1, id: id(index), at: LogPosition { segment, offset: 8 * index, len: 10 } }
     }

@@ -354,6 +354,8 @@ mod tests {
         for_each_effect(4, 96 + frame::BATCH_HEADER_BYTES as u64, records, |effect| effects.push(effect))
             .unwrap();
         assert_eq!(effects, batch.effects);
+
+        // A batch whose last record is cut short still shows the group of its intact entry.
         assert_eq!(groups_in(&records[..records.len() - 3]), [1]);
     }
 
@@ -361,6 +363,8 @@ mod tests {
     fn entry_read_rejects_corruption_and_wrong_group() {
         let batch = batch();
         let Effect::Entry { at, .. } = &batch.effects[2] else { panic!("an entry") };
+
+        // The offset counts from the start of the segment, in which the batch begins at byte 96.
         let start = (at.offset - 96) as usize;
         let record = batch.bytes[start..start + at.len as usize].to_vec();
         assert_eq!(read_entry(&record.clone().into(), 1, ID).unwrap().payload, &b"payload"[..]);

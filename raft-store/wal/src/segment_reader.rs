@@ -93,6 +93,9 @@ mod tests {
         let file = FaultyDisk::default().create("file").unwrap();
         file.write_at(0, &bytes).unwrap();
         let files = BTreeMap::from([(1, file.clone()), (2, file)]);
+
+        // Test builds read only 256 bytes at a time (`READ_BYTES`), so the window must slide several times,
+        // and must grow for a length of 300.
         for (step, len) in [(1, 1), (8, 40), (63, 64), (64, 65), (100, 1), (7, 300), (1000, 5)] {
             let read = read_all(&files, &|_, _| (), |_, window| {
                 for at in (0..1000).step_by(step) {

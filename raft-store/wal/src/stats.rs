@@ -107,6 +107,8 @@ mod tests {
     #[test]
     fn batch_size_is_counted_in_the_smallest_matching_bucket() {
         let mut state = WalState::default();
+
+        // The bounds of the buckets double from 256 bytes to 128 MiB. The last size is beyond all of them.
         for bytes in [0, 1, 256, 257, 512, 513, 128 << 20, (128 << 20) + 1] {
             state.count_batch(BatchStats { operations: 1, bytes, relocated: 0, sync_ns: None });
         }

@@ -1,4 +1,7 @@
 //! Tests of the WAL's read view and entry cache, without a disk.
+//!
+//! The arguments of `append` are the group, the entries, the number of the operation, and the time in ns.
+//! The second argument of `evict` is the number of the last operation that is durable.
 
 use super::*;
 use crate::record::LogPosition;
@@ -21,6 +24,7 @@ fn cached(view: &View) -> Vec<u64> {
 fn on_disk(indexes: std::ops::Range<u64>) -> Entries {
     let mut on_disk = Entries::default();
     for LogEntry { id, payload, .. } in entries(indexes) {
+        // 38 is `ENTRY_OVERHEAD`, so each entry takes 48 bytes on disk.
         let at = LogPosition { segment: 1, offset: 100 * id.index, len: 38 + payload.len() as u32 };
         on_disk.insert(id, at);
     }
@@ -61,6 +65,8 @@ fn cached_entries_expire_below_the_size_limit() {
     for operation in 0..4000 {
         view.append(1, &entries(operation..operation + 1), operation, 10 * operation).unwrap();
     }
+
+    // Entry n was appended at 10 * n ns, so only the last two are recent enough to stay.
     view.evict(CacheLimits { since_ns: 39_980, ..limits_for(9999) }, 3998);
     assert_eq!(cached(&view), [3998, 3999]);
     view.evict(CacheLimits { since_ns: u64::MAX, ..limits_for(9999) }, 3999);
@@ -72,6 +78,8 @@ fn cached_entries_expire_below_the_size_limit() {
 #[test]
 fn the_eviction_queue_does_not_grow_behind_an_old_payload() {
     let mut view = View::default();
+
+    // This payload stays cached, so its append stays at the front of the eviction queue.
     view.append(2, &entries(0..1), 1, 0).unwrap();
     for round in 0..1000 {
         view.append(1, &entries(round..round + 1), round + 2, 0).unwrap();
@@ -104,6 +112,9 @@ fn stats_stay_correct_across_the_cache_boundary() {
         assert_eq!((view.groups[&1].stored(0, 99), cached(&view)), (0..6, vec![6, 7, 8, 9]));
         view.purge(1, EntryId { term: 1, node: 1, index: at.min(4) }, Some(&stored));
         view.truncate(1, at, Some(&stored));
+
+        // The purge has removed the entries up to `at`, but at most up to 4, and the truncation those from
+        // `at` on. `left` entries remain between them.
         let first = at.min(4) + 1;
         let last = at.min(10) - u64::from(at > 0);
         let left = at.min(10).saturating_sub(first);

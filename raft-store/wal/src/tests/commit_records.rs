@@ -5,6 +5,7 @@ use crate::operation::LogChange;
 use crate::record::{EntryId, LogEntry};
 use crate::testing::FaultyDisk;
 
+/// Marks group 1 as committed up to `id`, in memory only, as `SharedLog::commit` does.
 fn commit(wal: &TestWal, id: EntryId) {
     wal.memory.lock().view.groups.get_mut(&1).unwrap().committed = Some(id);
 }
@@ -33,6 +34,8 @@ fn commit_is_persisted_with_next_append_and_survives_segment_removal() {
     wal.append(1, vec![entry(3, 10)]);
     assert!(wal.flush());
     assert_eq!(recovered_commit(&disk), Some(id(1, 1)));
+
+    // Another group writes and purges until the segment with the commit record is removed.
     for index in 0..200 {
         wal.append(2, vec![entry(index, 100)]);
         wal.change(LogChange::Purge { group: 2, upto: id(index, 1) }).unwrap();
@@ -54,6 +57,8 @@ fn commit_is_persisted_with_the_seal_of_an_idle_log() {
 #[test]
 fn conflicting_entry_at_commit_index_is_not_reported_committed() {
     let (disk, mut wal) = log_with_entries();
+
+    // The log's entry at index 2 has term 1, but the committed one has term 5.
     commit(&wal, id(2, 5));
     wal.append(1, vec![entry(3, 10)]);
     assert!(wal.flush());

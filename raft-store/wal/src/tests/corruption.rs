@@ -1,4 +1,7 @@
 //! Tests that WAL corruption which a crash cannot explain is reported with file and offset, and never served.
+//!
+//! `FaultyDisk::flip` takes the position of a bit, so byte offsets are multiplied by 8. A segment has a
+//! header of 32 bytes, and a batch has one of 40 bytes.
 
 use quorate_primitives::power_loss::TestRng;
 
@@ -12,7 +15,8 @@ use crate::record::LogEntry;
 use crate::testing::{Fault, FaultyDisk};
 use crate::{WalError, frame};
 
-/// A log of several batches in several segments, none of them purged or moved.
+/// Returns a log with one entry of 100 bytes in each batch, none of them purged or moved. A segment has
+/// 2,048 bytes and fits about nine such batches, so `log(5)` has one segment and `log(40)` has several.
 fn log(batches: u64) -> FaultyDisk {
     let disk = FaultyDisk::default();
     let mut wal = TestWal::open_with(&disk, WalOptions { segments_max: 100, ..OPTIONS }).unwrap();
@@ -23,6 +27,7 @@ fn log(batches: u64) -> FaultyDisk {
     disk
 }
 
+/// Returns the start and end offsets of each valid batch in a segment.
 fn batches(disk: &FaultyDisk, segment: u64) -> Vec<(usize, usize)> {
     let bytes = disk.bytes(&segment_name(segment));
     let next = |at: usize| {
@@ -43,6 +48,8 @@ fn reset_end_record(disk: &FaultyDisk) {
 fn a_flipped_bit_is_refused_with_file_and_offset() {
     for batch in 0..3 {
         let (start, _) = batches(&log(40), 1)[batch];
+
+        // The first 150 bytes cover the batch's header and most of its records, but no unchecked padding.
         for bit in (0..150 * 8).step_by(7) {
             let disk = log(40);
             disk.flip(&segment_name(1), start * 8 + bit);
@@ -102,7 +109,8 @@ fn a_missing_segment_is_refused() {
     assert!(matches!(error, WalError::MissingSegment { file } if file == segment_name(2)));
 }
 
-/// Only a segment without its first batch remains, so the votes are lost.
+/// Only segment 2 remains. Its first batch has the *checkpoint*, which repeats the votes and purges of all
+/// groups. The log opens with that batch, but without it the votes are lost.
 #[test]
 fn a_lost_checkpoint_is_refused() {
     let disk = log(60);
@@ -120,6 +128,8 @@ fn a_lost_checkpoint_is_refused() {
 #[test]
 fn a_newer_format_is_refused_by_name() {
     let disk = log(1);
+
+    // Byte 8 is the low byte of the format version. Flipping bit 1 turns version 1 into 3.
     disk.flip(&segment_name(1), 8 * 8 + 1);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();
     assert!(
@@ -132,6 +142,8 @@ fn torn_batch_is_truncated_and_never_read_again() {
     for seed in 1..60 {
         let disk = log(3);
         let mut wal = TestWal::open(&disk).unwrap();
+
+        // The power fails at the batch's sync, which follows its write.
         disk.fault_at(1, Fault::PowerLoss);
         wal.append(1, vec![entry(3, 900)]);
         assert!(!wal.flush());
@@ -139,6 +151,9 @@ fn torn_batch_is_truncated_and_never_read_again() {
         let mut wal = TestWal::open(&disk).unwrap();
         let kept = wal.read(1).unwrap().len() as u64;
         assert!(kept == 3 || kept == 4);
+
+        // The small entry overwrites only the start of a torn batch, and the large one begins a new
+        // segment.
         for (index, len) in [(kept, 10), (kept + 1, 1500)] {
             wal.append(1, vec![entry(index, len)]);
             assert!(wal.flush());
@@ -152,6 +167,8 @@ fn torn_batch_is_truncated_and_never_read_again() {
 #[test]
 fn a_corrupt_entry_is_never_served() {
     let disk = FaultyDisk::default();
+
+    // Without a cache, the read must go to the disk.
     let mut wal = TestWal::open_with(&disk, WalOptions { cache_bytes: 0, ..OPTIONS }).unwrap();
     wal.append(1, vec![entry(0, 100)]);
     assert!(wal.flush());
@@ -176,6 +193,8 @@ fn corrupt_last_batch_is_detected_after_seal() {
             wal.writer.seal(&wal.memory).complete();
             assert_eq!(batches(&disk, 1).len(), 4, "one is enough");
         }
+
+        // The twelfth byte from the end is in the entry's payload, before the batch's padding.
         disk.flip(&segment_name(1), (last.1 - 12) * 8);
         match TestWal::open(&disk) {
             Ok(wal) => assert!(!sealed && wal.read(4).unwrap().len() == 2),
@@ -200,6 +219,8 @@ fn corruption_error_names_the_affected_groups() {
     wal.append(1, vec![entry(1, 20)]);
     assert!(wal.flush());
     let (_, end) = batches(&disk, 1)[1];
+
+    // Corrupt the payload of group 7's entry, which is the last in the batch.
     disk.flip(&segment_name(1), (end - 12) * 8);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err().to_string();
     assert!(error.ends_with("affected groups: [6]"), "{error}");
@@ -212,6 +233,9 @@ fn client_data_is_never_mistaken_for_a_batch() {
     let mut wal = TestWal::open(&disk).unwrap();
     wal.append(1, vec![entry(0, 20)]);
     assert!(wal.flush());
+
+    // The forged batch has the number that would follow the torn one, so it would prove that batch durable.
+    // But a client cannot know the log's salt.
     let mut forged = Vec::new();
     frame::begin(&mut forged);
     frame::seal(&mut forged, SegmentId { salt: 0, segment: 1 }, 3).unwrap();
@@ -265,6 +289,8 @@ fn torn_batch_header_proves_previous_batch_was_durable() {
     let disk = log(40);
     let last = *batches(&disk, 1).last().unwrap();
     let (first, _) = batches(&disk, 2)[0];
+
+    // Make segment 2 the last one, and zero everything in it after the header of its first batch.
     for segment in 3..=TestWal::open(&disk).unwrap().segments() as u64 + 1 {
         disk.remove(&segment_name(segment)).unwrap();
     }

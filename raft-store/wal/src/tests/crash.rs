@@ -113,6 +113,8 @@ fn failed_sync_fails_the_log_permanently() {
     let mut wal = TestWal::open(&disk).unwrap();
     wal.append(1, vec![entry(0, 10)]);
     assert!(wal.flush());
+
+    // Operation 0 is the write of the next batch, and operation 1 is its sync.
     disk.fault_at(1, Fault::Fail(std::io::ErrorKind::StorageFull));
     wal.append(1, vec![entry(1, 10)]);
     assert!(!wal.flush());

@@ -1,4 +1,8 @@
 //! Tests of deferred sync under process kills, power loss and failed syncs.
+//!
+//! A *deferred* append is acknowledged before its sync, which follows within `SYNC_WITHIN`. Before the
+//! first such append, the log syncs a *marker* with the machine's boot id. If recovery finds the marker of
+//! an earlier boot, it flags the group as one that may have lost entries.
 
 use std::cell::Cell;
 use std::io;
@@ -49,6 +53,8 @@ impl Machine {
     }
 
     fn rebooted(&self, rng: &mut TestRng) -> Self {
+        // The log adds its number of failed syncs to the boot id, so a step of 1 might not look like a new
+        // boot.
         Self::open(self.disk.crash(rng), self.boot_id + 1000).unwrap()
     }
 
@@ -70,11 +76,13 @@ impl Machine {
         receiver.try_recv().unwrap().unwrap();
     }
 
+    /// Advances the clock until the deferred sync is due, and executes it.
     fn wait_for_sync(&mut self) {
         NOW_NS.set(NOW_NS.get() + SYNC_WITHIN.as_nanos() as u64);
         self.steps.step();
     }
 
+    /// Clears the flag that group 1 may have lost entries.
     fn recover(&mut self) {
         assert!(self.log.mark_recovered(1).now_or_never().is_none());
         self.steps.step();
@@ -124,6 +132,8 @@ fn lost_entries_are_always_flagged_and_never_reappear() {
                 }
                 _ => machine.append(true),
             }
+
+            // Each of these steps leaves all entries durable: a regular append, a sync, or a recovery.
             if step <= 5 && step != 2 {
                 synced = machine.entries();
             }
@@ -136,6 +146,9 @@ fn lost_entries_are_always_flagged_and_never_reappear() {
 fn batch_after_a_lost_one_is_never_recovered_later() {
     for seed in 1..=50 {
         let mut machine = Machine::with(10).rebooted(&mut TestRng(seed));
+
+        // The new batch overwrites the first lost one. Batches that survived behind that gap must not
+        // appear to continue the log.
         machine.append(false);
         assert_eq!(machine.killed().entries(), machine.entries(), "seed {seed}");
     }
@@ -148,6 +161,8 @@ fn loss_flag_survives_restarts_and_segment_removal_until_cleared() {
         machine.append(true);
     }
     assert!(machine.log.stats().syncs >= 200, "nothing is deferred meanwhile");
+
+    // Clearing the group makes its entries dead, so the idle log removes all segments but the active one.
     machine.log.clear(1).now_or_never();
     machine.steps.step();
     machine.steps.seal();
@@ -186,6 +201,8 @@ fn corruption_before_the_last_sync_is_still_refused() {
     let mut machine = Machine::with(5);
     machine.wait_for_sync();
     machine.append(true);
+
+    // Byte 400 is in one of the batches of the first five entries, which have been synced.
     machine.disk.flip(&segment_name(1), 8 * 400);
     assert!(matches!(Machine::open(machine.disk.after_kill(), 1), Err(WalError::Corrupt { .. })));
 }

@@ -1,5 +1,8 @@
 //! WAL disk-full tests: nothing fails, only durable writes are acknowledged, votes and purges are still
 //! written, and writing resumes automatically once space is free.
+//!
+//! An operation that waits for space is *stalled*. Several tests flush twice after a purge: the first flush
+//! writes the purge and frees a segment, and the second writes the stalled appends.
 
 use std::sync::Arc;
 
@@ -24,6 +27,8 @@ fn fill(wal: &mut TestWal) -> u64 {
     unreachable!("the disk eventually fills up")
 }
 
+/// Returns a disk with space for this many segments, a log that has filled it, and the number of
+/// acknowledged entries. The next append of group 1 is stalled.
 fn full_wal(segments: usize) -> (FaultyDisk, TestWal, u64) {
     let disk = FaultyDisk::default();
     disk.set_capacity(Some(segments * SEGMENT));
@@ -43,6 +48,8 @@ fn stored_vote(wal: &TestWal, group: u32) -> Option<Vec<u8>> {
 #[test]
 fn disk_full_is_reported_one_segment_early_with_missing_bytes() {
     let disk = FaultyDisk::default();
+
+    // The first segment and the preallocated second one fit, but the third does not.
     disk.set_capacity(Some(3 * SEGMENT - 100));
     let mut wal = TestWal::open(&disk).unwrap();
     assert_eq!(wal.supply.full(), None);
@@ -54,6 +61,8 @@ fn disk_full_is_reported_one_segment_early_with_missing_bytes() {
     }
     let reason = wal.supply.full().unwrap();
     assert!(reason.contains("needs 2048 bytes, 1948 are free, 100 are missing"), "{reason}");
+
+    // The log has only just begun its second segment, which has space for these entries.
     for more in 0..8 {
         wal.append(1, vec![entry(index + more, 100)]);
         assert!(wal.flush(), "entry {more} after the disk was reported full");
@@ -79,6 +88,7 @@ fn appends_leave_space_for_votes() {
     disk.set_capacity(Some(2 * SEGMENT));
     let mut wal = TestWal::open(&disk).unwrap();
     for index in 0.. {
+        // Entries without a payload fill the segment as far as appends may.
         wal.append(1, vec![entry(index, 0)]);
         if !wal.flush() {
             break;
@@ -139,6 +149,8 @@ fn purge_frees_space_for_its_own_stalled_group() {
 #[test]
 fn purge_bypasses_only_appends_that_it_does_not_cover() {
     let (_, mut wal, acknowledged) = full_wal(3);
+
+    // An empty append has no index, and must not hide that of the stalled entry, which is `acknowledged`.
     wal.append(1, vec![]);
     wal.change(LogChange::Purge { group: 1, upto: id(acknowledged, 1) }).unwrap();
     wal.flush();
@@ -189,6 +201,8 @@ fn restart_on_full_disk_keeps_the_preallocated_segment() {
     disk.set_capacity(Some(SEGMENT));
     let mut wal = TestWal::open(&disk).unwrap();
     assert_eq!(wal.supply.full(), None);
+
+    // A batch takes more than 150 bytes, so this many entries cannot have fitted into one segment.
     assert!(fill(&mut wal) > SEGMENT as u64 / 150);
 }
 
@@ -278,6 +292,8 @@ async fn closing_a_full_log_reports_unwritten_operations() {
     for receiver in receivers {
         receiver.await.unwrap().unwrap();
     }
+
+    // This entry is larger than the whole disk, so it is still stalled when the log closes.
     let large = entry(1, 50_000);
     let (sender, receiver) = tokio::sync::oneshot::channel();
     log.append(1, vec![large], Box::new(move |result| drop(sender.send(result)))).await.unwrap();
@@ -315,6 +331,9 @@ fn kept_free(segments: usize) -> SpaceLimits {
 fn log_leaves_the_space_for_a_snapshot_until_it_is_purged() {
     let disk = FaultyDisk::default();
     let (mut wal, acknowledged) = wal_at_its_limit(&disk, 10, |_| ());
+
+    // Each new segment has raised the space that the log keeps free. Restoring the original limit does not
+    // suffice to resume the appends.
     wal.supply.limit_space(kept_free(11));
     assert!(!wal.flush());
     wal.change(LogChange::Purge { group: 1, upto: id(acknowledged - 1, 1) }).unwrap();
@@ -338,6 +357,8 @@ fn vote_behind_a_stalled_append_uses_the_space_that_is_kept_free() {
     let disk = FaultyDisk::default();
     let (mut wal, _) = wal_at_its_limit(&disk, 10, |_| ());
     wal.change(vote(1, 9)).unwrap();
+
+    // The first flush finds the vote stalled, and permits the next segment to exceed the limit.
     wal.flush();
     assert!(wal.flush());
     assert_eq!(stored_vote(&wal, 1), Some(vec![9]));

@@ -66,6 +66,8 @@ fn stalled_writer_waits_for_wakeup_or_new_operation() {
     let disk = FaultyDisk::default();
     disk.set_capacity(Some(2 * OPTIONS.segment_bytes as usize));
     let mut rig = TestWal::open(&disk).unwrap();
+
+    // The entry is larger than the whole disk, so it stalls. Setting `retry` is the wake-up.
     rig.append(1, vec![entry(0, 10_000)]);
     assert!(!rig.flush());
     let is_blocked = |rig: &TestWal| !rig.memory.lock().has_work();

@@ -1,4 +1,7 @@
 //! Tests of WAL disk usage: purged segments are removed, and a lagging group does not pin any.
+//!
+//! With the harness's `OPTIONS`, a segment fits about nine of these tests' entries, and compaction begins
+//! above three segments. An entry is *live* until it is purged or truncated, and *dead* afterwards.
 
 use quorate_primitives::GroupId;
 
@@ -137,6 +140,8 @@ fn segments_are_recycled() {
         write(&mut wal, 1, round * 5..round * 5 + 5);
         purge(&mut wal, 1, round * 5 + 4);
     }
+
+    // The log has begun many segments, but has created only a few files for them.
     assert!(wal.supply.prepared() > 30);
     let segments_created = disk.files_created() - END_RECORDS;
     assert!(segments_created <= OPTIONS.segments_max, "{segments_created}");
@@ -217,6 +222,7 @@ fn purged_segments_are_reused_up_to_a_limit() {
     assert!(files() < peak / 2, "{} of {peak}", files());
 }
 
+/// Does what `SharedLog::shrink` requests: moves the live entries to new files and removes the old ones.
 fn shrink(wal: &mut TestWal) {
     wal.memory.lock().shrink_requested = true;
     while wal.compact() {}
@@ -233,6 +239,8 @@ fn shrinking_replaces_every_file_and_keeps_the_live_entries() {
     let created = disk.files_created();
     let state = wal.state();
     shrink(&mut wal);
+
+    // The two new files are the active segment and the preallocated one.
     assert_eq!((disk.list().unwrap().len(), disk.files_created()), (2 + END_RECORDS, created + 2));
     assert_eq!(TestWal::open(&disk).unwrap().state(), state);
 }

@@ -14,6 +14,7 @@ use crate::{EntryId, LogEntry, SharedLog, WalOptions};
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/wal-v1");
 const SMALL: WalOptions = WalOptions { segment_bytes: 4 << 10, ..OPTIONS };
+/// A payload size above that of a segment, in bytes.
 const LARGE: usize = 6000;
 
 fn entry(id: EntryId, len: usize) -> LogEntry {

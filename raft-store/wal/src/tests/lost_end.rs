@@ -1,4 +1,7 @@
 //! Tests that a log which has lost its end or its oldest segments is refused, and that a crash is not.
+//!
+//! Segments alone cannot show such a loss, so the log keeps an *end record*: an empty file whose name
+//! states the oldest segment and how far the log is durable.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,6 +21,7 @@ const UNHURRIED: WalOptions =
     WalOptions { segment_bytes: 4 << 10, segments_max: 100, sync_within: Duration::MAX, ..OPTIONS };
 /// This many entries fill two segments and a part of the third.
 const ENTRIES: u64 = 45;
+/// The segment that is being written after `ENTRIES` entries.
 const ACTIVE: u64 = 3;
 
 /// A process that has a log open.
@@ -166,6 +170,7 @@ fn zeroed_tail_is_refused_after_a_clean_stop_or_a_restart() {
 
     for disk in [Process::with(ENTRIES).stop(), restarted] {
         for start in boundaries(&disk, ACTIVE).into_iter().rev().skip(1) {
+            // The zeros begin either with a batch or within its header.
             for from in [start, start + 12] {
                 refusal(&zeroed(&disk, ACTIVE, from), from);
             }
@@ -189,6 +194,7 @@ fn zeroed_active_segment_is_refused_after_a_kill() {
 
 #[test]
 fn older_copy_of_the_active_segment_is_refused() {
+    // With 15 entries fewer, the copy is that of a preallocated segment without any batch.
     for entries in [ENTRIES - 15, ENTRIES - 1] {
         let mut process = Process::with(entries);
         let older = process.disk.bytes(&segment_name(ACTIVE));
@@ -318,6 +324,8 @@ fn full_disk_prevents_neither_a_start_nor_the_end_record() {
 /// its disk operations in turn, including those that change the end record.
 #[test]
 fn fault_at_any_operation_is_never_taken_for_a_lost_end() {
+    // The first segment is almost full, so the workload's appends begin the second, and the purge then
+    // removes the first.
     let start = Process::with(17).kill();
     let workload: [fn(&mut Process); 7] = [
         |process| process.append(1, 1),

@@ -54,6 +54,7 @@ async fn operations_become_durable_with_the_next_step() {
 
 #[tokio::test]
 async fn power_loss_during_step_tears_batch_and_reports_failure() {
+    // The power fails at the batch's write (operation 0) or at its sync (operation 1).
     for (at, seed) in (0..2).flat_map(|at| (1..20).map(move |seed| (at, seed))) {
         let disk = FaultyDisk::default();
         let (log, mut steps) = open(&disk);

@@ -107,6 +107,8 @@ async fn reads_respect_the_byte_limit_but_are_never_empty() {
         append(&log, 1, index, 1000).await;
     }
     assert_eq!(log.read(1, 2, 9, 1).unwrap(), [entry(2, 1000)]);
+
+    // An entry counts as 1,038 bytes with its overhead, so two fit.
     assert_eq!(log.read(1, 2, 9, 2200).unwrap(), [entry(2, 1000), entry(3, 1000)]);
     assert!(log.read(1, 10, 20, u64::MAX).unwrap().is_empty());
     assert!(log.read(2, 0, 20, u64::MAX).unwrap().is_empty());
@@ -187,6 +189,8 @@ fn eventually_while_idle(is_true: impl Fn() -> bool) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_log_compacts_itself() {
     let log = SharedLog::open_on(Arc::new(FaultyDisk::default()), OPTIONS).unwrap();
+
+    // Group 2 has a small entry in every segment, so the purge of group 1 alone frees no segment.
     for index in 0..40 {
         append(&log, 1, index, 25_000).await;
         append(&log, 2, index, 10).await;
