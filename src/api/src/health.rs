@@ -284,6 +284,8 @@ mod tests {
 
     #[test]
     fn tolerance_assumes_that_the_largest_zones_fail() {
+        // Each case has the number of voters, the zone of each caught-up voter, and how many nodes and how
+        // many zones may fail.
         for (voters, caught_up, nodes, zones) in [
             (1, "a", 0, 0),
             (3, "a b c", 1, 1),

@@ -107,6 +107,8 @@ fn records_have_the_documented_sizes() {
     };
 
     let read = || Command::Get(Get::full(counter(0)));
+
+    // A record stores the reply. That of a write is small, but that of a read contains the value.
     let sizes = [increment(0), set(100_000), read(), set(1_000), read()].map(&mut record_bytes);
     assert_eq!(sizes, [121, 121, 100_206, 120, 1_203]);
 }
