@@ -87,6 +87,7 @@ mod tests {
 
     use super::*;
 
+    /// Records failed attempts at time 0. Their passwords differ, because a repeated one does not count.
     fn fail(limiter: &mut Limiter, from: &str, times: u64) {
         for guess in 0..times {
             limiter.record_failure(from.parse().unwrap(), Digest::of(format!("{from}{guess}").as_bytes()), 0);
@@ -98,12 +99,16 @@ mod tests {
         let mut limiter = Limiter::default();
         let lockout =
             |limiter: &Limiter, from: &str, now_ms| limiter.lockout_ms(from.parse().unwrap(), now_ms);
+
+        // The addresses of an IPv6 /64 network count as one. A lockout lasts 10 s.
         fail(&mut limiter, "2001:db8::1", AUTH_FAILURES_MAX - 1);
         assert_eq!(lockout(&limiter, "2001:db8::1", 0), None);
         fail(&mut limiter, "2001:db8::2", 1);
         assert_eq!(lockout(&limiter, "2001:db8::3", 1), Some(9_999));
         assert_eq!(lockout(&limiter, "2001:db8::3", 10_000), None);
         assert_eq!(lockout(&limiter, "2001:db8:0:1::1", 0), None);
+
+        // An IPv4-mapped address counts as that single IPv4 address.
         fail(&mut limiter, "::ffff:10.0.0.1", AUTH_FAILURES_MAX);
         assert!(lockout(&limiter, "10.0.0.1", 0).is_some() && lockout(&limiter, "10.0.0.2", 0).is_none());
     }
@@ -112,6 +117,8 @@ mod tests {
     fn other_addresses_cannot_end_a_lockout() {
         let mut limiter = Limiter::default();
         fail(&mut limiter, "10.0.0.1", AUTH_FAILURES_MAX);
+
+        // These addresses overflow the table, which must evict them rather than the one that is locked out.
         for number in 0..AUTH_ADDRESSES_MAX as u32 + 10 {
             limiter.record_failure(Ipv4Addr::from(number).into(), Digest::of(b"guess"), 0);
         }

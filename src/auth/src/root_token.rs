@@ -70,6 +70,8 @@ mod tests {
     fn rejects_short_malformed_or_world_readable_files() {
         let line = "x".repeat(ROOT_TOKEN_BYTES_MIN);
         assert!(matches!(file(&line, 0o644), Err(RootTokenError::OpenToOthers(0o644))));
+
+        // 513 is one more than `TOKEN_BYTES_MAX`.
         for bad in [&line[1..], &format!("{line} x"), &format!("{line}\n{line}"), &"x".repeat(513), ""] {
             assert!(matches!(file(bad, 0o600), Err(RootTokenError::Malformed)), "{bad}");
         }

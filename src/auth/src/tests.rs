@@ -14,8 +14,11 @@ use crate::limits::USERS_UNCONFIRMED_MAX;
 const FROM: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const CONTEXT: RuleContext<'static> =
     RuleContext { has_all_channels: false, namespace: &|name| name.parse().ok() };
+/// How long a node accepts its users after a quorum last confirmed that its registry of users is current.
 const STALE_MS: u64 = USERS_UNCONFIRMED_MAX.as_millis() as u64;
 
+/// Returns a user with these ACL rules. Its id is the length of its name, so "a" has id 1 and "bb" has id
+/// 2. A token contains the id of its user.
 fn user(name: &str, rules: &str) -> User {
     let mut user = User::new(name.as_bytes(), name.len() as u64, 0, CONTEXT).unwrap();
     user.apply(&rules.split(' ').collect::<Vec<_>>(), CONTEXT).unwrap();
@@ -187,6 +190,9 @@ fn configuration_seeds_only_once() {
 #[test]
 fn node_of_a_cluster_replaces_only_its_own_previous_value() {
     let [first, second, third] = ["on >1", "on >2", "on >3"].map(|rules| [user("a", rules)]);
+
+    // `record` is what a node remembers of its previous configuration. The argument `false` means that the
+    // node is not alone in its cluster.
     let record = |users: &[User; 1]| [("a".to_owned(), users[0].fingerprint())].into();
     let mut registry = registry(&first);
     registry.reconfigure(&record(&first), &second, false);
@@ -200,6 +206,7 @@ fn node_of_a_cluster_replaces_only_its_own_previous_value() {
     assert!(registry.get("a").is_none());
 }
 
+/// Returns the moment at which both the wall clock and the monotonic clock show `ms`.
 fn at(ms: u64) -> Now {
     Now::at(ms, ms)
 }
@@ -267,6 +274,9 @@ fn client_that_got_in_before_the_first_confirmation_must_leave_if_there_is_a_pas
     let starting = authenticator();
     let running = authenticator();
     running.confirm(0);
+
+    // Both nodes accept an anonymous client. But only `running` has confirmed that no password was needed
+    // then, whereas `starting` has merely assumed it.
     for (authenticator, may_stay) in [(starting, false), (running, true)] {
         let caller = authenticator.anonymous(at(2 * STALE_MS)).unwrap();
         authenticator.update(5, closed());
@@ -318,6 +328,8 @@ fn token_also_expires_by_the_cluster_time() {
     authenticator.update(5, registry(&[one]));
     let caller = authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0)).unwrap();
 
+    // The cluster time is 4,000 ms ahead of the monotonic clock, so the token expires when that clock shows
+    // 1,000 ms. The wall clock stays at 0.
     authenticator.set_cluster_time(4_100, 100);
     assert_eq!(authenticator.recheck(&caller, || Now::at(0, 999)), Ok(()));
     assert_eq!(authenticator.recheck(&caller, || Now::at(0, 1_000)), Err(Denied::Expired));
@@ -330,6 +342,8 @@ fn open_cluster_ignores_unknown_tokens_until_it_has_had_users() {
     let sign_in = || authenticator.authenticate(None, token.expose().as_bytes(), FROM, at(0));
     authenticator.confirm(0);
     assert_eq!(sign_in().unwrap().name(), DEFAULT_USER);
+
+    // The registry is empty, but its version shows that it has been changed.
     authenticator.update(2, registry(&[]));
     assert_eq!(sign_in().err(), Some(Denied::Invalid));
 }
@@ -343,6 +357,8 @@ fn rate_limit_throttles_only_its_user() {
     authenticator.update(1, registry(&[slow.clone(), other.clone()]));
     authenticator.spend(&slow, 30, || 0);
     authenticator.spend(&other, 30, || 0);
+
+    // 30 operations take 3 s at this rate, of which one second is allowed as a burst. The clock is in ns.
     assert_eq!(authenticator.check_rate(&slow, || 0), Err(Denied::Throttled { retry_after_ms: 2_000 }));
     assert_eq!(authenticator.check_rate(&slow, || 2_000_000_000), Ok(()));
     assert_eq!(authenticator.check_rate(&other, || 0), Ok(()));
