@@ -126,11 +126,17 @@ mod tests {
         let flights = Flights::default();
         let watcher = flights.join("k");
         let early = joiner(&flights);
+
+        // Two loads begin, with the fill tokens 2 and 1. The higher token owns the flight, whatever the
+        // order.
         flights.begin_load("k", 2);
         flights.begin_load("k", 1);
         drop(watcher);
         assert!(flights.take("k", 1).is_none());
         let flight = flights.take("k", 2).unwrap();
+
+        // Callers that arrive after `take` form a new flight. It ends without a result when its watcher is
+        // dropped.
         let late = flights.join("k");
         assert!(matches!(late, Role::Watcher(_)), "the fill may have been sent");
         let later = joiner(&flights);

@@ -1,4 +1,11 @@
 //! Tests of failover, hedging and outcomes. They run in virtual time, so all times are exact.
+//!
+//! A *hedge* is a further attempt that the client sends while the earlier ones are silent. The timeline
+//! `a@0 b@300` means that node `a` got a request at 0 ms, and node `b` at 300 ms.
+//!
+//! The times follow from the client's defaults. It hedges after 300 ms of silence, and then avoids the
+//! silent node for 5 s. A call times out after 5 s, of which a node gets 4 s. A write stays valid for 2 s
+//! beyond that timeout, so for 7 s in all.
 
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
@@ -46,10 +53,13 @@ async fn silent_node_is_hedged_with_the_same_request_and_then_avoided() {
 async fn waits_and_uploads_are_not_silence() {
     let (client, nodes) =
         pair(Reply::Silence, respond(200, r#"{"name":"l","owner":"o","fence":1,"expires_in_ms":1}"#));
+
+    // One request waits at a node for at most 1 s, which is added to the hedge delay and to the validity.
     client.acquire_lock("l", "o", 9 * SECOND, 9 * SECOND).await.unwrap().unwrap();
     assert_eq!(nodes.timeline(), "a@0 b@1300");
     assert_eq!(nodes.requests()[0].valid_until_ms(), Some(START_MS + 8000));
 
+    // Each MiB of the body adds 1 s to the hedge delay, so the hedge would be due at 2,300 ms.
     let (client, nodes) = pair(respond(200, r#"{"version":1,"created":true}"#).after_ms(2200), one());
     client.put("k", "x".repeat(2 << 20)).await.unwrap();
     assert_eq!(nodes.timeline(), "a@0");
@@ -60,6 +70,8 @@ async fn single_endpoint_is_retried_with_backoff_until_the_deadline() {
     let (client, nodes) = FakeNodes::start(&["a"], |_| unreachable());
     let error = client.incr("k", 1).await.unwrap_err();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+
+    // The pauses grow from 10-20 ms to 200-400 ms, which gives this range of attempts within 5 s.
     assert!((15..=31).contains(&nodes.requests().len()) && nodes.now_ms() >= 4600, "{}", nodes.timeline());
 
     let (client, nodes) = pair(unreachable(), unreachable());
@@ -74,6 +86,7 @@ async fn single_endpoint_is_retried_with_backoff_until_the_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_cluster_gets_about_a_tenth_more_requests() {
+    // Every response takes longer than the hedge delay, so only the hedge budget limits the hedges.
     let (client, nodes) = pair(one().after_ms(400), one().after_ms(400));
     let caller = async || {
         for _ in 0..200 {
@@ -86,6 +99,8 @@ async fn slow_cluster_gets_about_a_tenth_more_requests() {
     assert!((100..=115).contains(&hedges), "{hedges}");
 }
 
+/// A hedge that responds before the silent attempt is refunded to the hedge budget. Otherwise the budget
+/// would run out, and later calls would take longer than one hedge delay.
 #[tokio::test(start_paused = true)]
 async fn hedges_that_overtake_a_stopped_node_are_free() {
     let (client, nodes) = pair(Reply::Silence, one());
@@ -104,7 +119,8 @@ async fn empty_budget_delays_a_hedge_and_fails_no_call() {
         client.shared.budget.try_overdraw(Duration::ZERO);
     }
 
-    // The first hedge beyond the budget is free, which clears the debt for the other call.
+    // Without a budget, a call may hedge only after half of its timeout. That hedge overtakes the silent
+    // node, which restores the budget for the other call.
     join_all((0..2).map(|_| async { client.get("k").await.unwrap() })).await;
     assert_eq!(nodes.timeline(), "a@0 a@0 b@2500 b@2500");
 }
@@ -112,6 +128,8 @@ async fn empty_budget_delays_a_hedge_and_fails_no_call() {
 #[tokio::test(start_paused = true)]
 async fn write_is_not_applied_only_if_every_attempt_is() {
     let full = || refuse(507, "quota-exceeded", "not_applied");
+
+    // A stored response is the result of the one execution of the write, so it covers all attempts.
     let stored = || refuse(422, "not-a-number", "not_applied").with("x-quorate-stored", true);
     for (first, second, outcome) in [
         (unreachable(), full(), Outcome::NotApplied),
@@ -170,6 +188,8 @@ async fn retry_after_delays_one_endpoint_after_a_503_and_all_after_a_429() {
 async fn write_that_expired_before_it_was_sent_starts_again_once() {
     let expired =
         |time_ms: u64| refuse(410, "request-expired", "unknown").with("x-quorate-cluster-time-ms", time_ms);
+
+    // Each response shows a cluster time far beyond the validity that its request has stated.
     let (client, nodes) = FakeNodes::start(&["a"], move |sent| expired(START_MS * (2 + sent.number as u64)));
     let error = client.incr("k", 1).await.unwrap_err();
     assert_eq!(error.problem_type(), Some(ProblemType::RequestExpired));
@@ -183,6 +203,9 @@ async fn write_that_expired_before_it_was_sent_starts_again_once() {
 async fn batch_keeps_settled_results_and_combines_the_outcomes_of_the_others() {
     let value = |value| json!({ "status": 200, "value": value, "version": 1 });
     let refusal = |status, outcome| json!({ "status": status, "outcome": outcome });
+
+    // The responses to the first and the second attempt. A write keeps its first success, whereas the read,
+    // which is the last operation, takes the later value.
     let responses = [
         [value(1), refusal(504, "unknown"), refusal(504, "unknown"), refusal(503, "not_applied"), value(7)],
         [
@@ -222,6 +245,7 @@ async fn raw_request_tries_each_endpoint_once_and_is_never_hedged() {
         (write.clone(), lost(), "a@0"),
         (write.clone(), Reply::Silence, "a@0"),
         (write.clone().with_idempotency_key(), lost(), "a@0 b@0"),
+        // A read divides its timeout of 5 s between the two endpoints.
         (ApiRequest::new(Method::GET, "/v1/slow"), Reply::Silence, "a@0 b@2500"),
     ] {
         let (client, nodes) = pair(first, unreachable());
@@ -247,6 +271,8 @@ async fn invalidations_and_changes_of_voters_are_not_hedged() {
 
 #[tokio::test(start_paused = true)]
 async fn fill_lease_is_requested_from_the_node_that_served_the_read() {
+    // The requests are the read, its hedge, the request for the fill lease (the right to load the key), and
+    // the write of the loaded value. The third is slow, but must not be hedged.
     let (client, nodes) = FakeNodes::start(&["a", "b"], |sent| match sent.number {
         0 => Reply::Silence,
         1 => refuse(404, "miss", "not_applied"),
@@ -269,6 +295,9 @@ async fn cache_reads_text_as_a_string() {
 #[tokio::test(start_paused = true)]
 async fn watch_resumes_from_its_cursor_at_the_next_node() {
     let progress = "event: progress\nid: 1\ndata: {}\n\n";
+
+    // A silent stream is abandoned after 2 s: the progress interval of 500 ms, plus 1.5 s. A stream that
+    // has ended is reopened after 200 ms.
     for (first, timeline) in [
         (events(progress), "a@0 b@2000"),
         (events(&format!("{progress}event: end\ndata: {{}}\n\n")), "a@0 b@200"),

@@ -14,6 +14,7 @@ use crate::{PeerClient, PeerError, ResponseBody};
 
 const SECOND: u64 = 1_000_000_000;
 
+/// Returns a cache with a maximum age of 2 s, which has followed the changes since second 10.
 fn shared() -> NearShared {
     let shared =
         NearShared::new(NearCacheOptions { max_age: Duration::from_secs(2), ..NearCacheOptions::default() });
@@ -29,6 +30,9 @@ fn read_at(second: u64) -> NearEntry {
 #[test]
 fn entry_is_served_only_within_max_age() {
     let shared = shared();
+
+    // `known` is the second up to which the watch has confirmed that no change is missing. The age counts
+    // from then, or from the read if that was later.
     let age = |cached: &NearEntry, known: u64, now: u64| {
         shared.check(cached, known * SECOND, now * SECOND).map(|age| age.as_secs())
     };
@@ -109,6 +113,8 @@ async fn cache() -> (Arc<TestNode>, Arc<NearCache>) {
     let options = NearCacheOptions { max_age: Duration::from_secs(3600), ..NearCacheOptions::default() };
     let cache = Arc::new(NearCache::new(client, options));
     node.watched.notified().await;
+
+    // `u64::MAX` means that the cache does not follow the changes yet, and so would serve no entry.
     while cache.shared.followed_from_ns.load(Acquire) == u64::MAX {
         tokio::task::yield_now().await;
     }
@@ -151,6 +157,8 @@ async fn response_racing_with_change_is_not_cached() {
         let cache = cache.clone();
         async move { cache.version().await }
     });
+
+    // Wait until the node has looked the key up. It delays its response until `release_read`.
     while *node.reads.lock() == 0 {
         tokio::task::yield_now().await;
     }

@@ -133,6 +133,8 @@ mod tests {
         Topology::new(serde_json::from_value(received).unwrap(), needs_tls).unwrap()
     }
 
+    /// Returns all URLs that come first for the key `foo`. The order is partly random, so it is sampled
+    /// often.
     fn first_choices(topology: &Topology) -> Vec<&str> {
         let choices = (0..200).map(|_| &**topology.urls_in_order(Some(b"foo")).next().unwrap());
         choices.collect::<BTreeSet<_>>().into_iter().collect()
