@@ -61,6 +61,8 @@ mod tests {
     #[test]
     fn new_leader_reports_no_load_until_a_full_period_has_passed() {
         let loads = GroupLoads::default();
+
+        // Each pair is a group that this node leads, and its cumulative count of operations.
         loads.end_period([(1, 500)].into_iter());
         assert_eq!(loads.in_last_period(1), None);
         loads.end_period([(1, 800), (2, 70)].into_iter());

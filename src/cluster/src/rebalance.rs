@@ -777,7 +777,7 @@ mod tests {
     use quorate_node::metadata::testing::bootstrap;
 
     /// Returns the group of the next move, given these operations and an empty node 4. `first_node` is the
-    /// state of node 1.
+    /// state of node 1. The time is 100,000 ms.
     fn next_group(operations: &[Operation], first_node: NodeTrust) -> Option<GroupId> {
         let metadata =
             ClusterMetadata { operations: operations.to_vec(), ..bootstrap(3, 3).initial_metadata() };
@@ -856,6 +856,8 @@ mod tests {
             updated_ms: 99_000,
             ..growth
         });
+
+        // A failure delays the next attempt by `REBALANCE_PAUSE`, which is 30 s.
         assert!(!may_add_groups(&metadata, 100_000) && may_add_groups(&metadata, 200_000));
         metadata.slot_migration_paused = true;
         assert!(!may_add_groups(&metadata, 200_000));
@@ -889,6 +891,8 @@ mod tests {
             updated_ms,
             ..new_operation(1, OperationKind::AddVoter, Some(1), Some(4))
         };
+
+        // The first failure is 1 s old. The second is 40 s old, which is more than `REBALANCE_PAUSE`.
         assert_eq!(next_group(&[failed(99_000)], NodeTrust::Lost), Some(2));
         assert_eq!(next_group(&[failed(60_000)], NodeTrust::Lost), Some(1));
     }

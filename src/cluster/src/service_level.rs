@@ -67,6 +67,7 @@ mod tests {
             || (own.condition == Condition::Lagging && peer.replaces_lagging(&own.groups))
     }
 
+    /// `is_better` is irreflexive and transitive, so it has no cycles.
     #[test]
     fn no_cycle_of_nodes_makes_each_other_unready() {
         let levels = all_levels();

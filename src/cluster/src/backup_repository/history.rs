@@ -197,6 +197,9 @@ mod tests {
             backup("c", 1, 5, 5),
             incremental("c1", "c", 6),
         ];
+
+        // Ages count from the last backup, without the longest pause between two backups. So `a1` is 3
+        // hours old.
         assert_eq!(deleted(&all, 4), [""; 0], "an incremental backup of a is recent");
         assert_eq!(deleted(&all, 3), ["a", "a1"]);
         assert_eq!(deleted(&all, 1), ["a", "a1", "b", "b1"], "the last full backup is kept");
@@ -204,6 +207,7 @@ mod tests {
 
     #[test]
     fn jump_of_a_clock_deletes_no_more_than_one_interval_does() {
+        // Hour 4 is the correct time, and hour 724 is a jump of 30 days.
         for (cluster_hour, wall_hour) in [(4, 4), (4, 724), (724, 724), (4, 0)] {
             let all = [
                 backup("a", 1, 1, 1),
@@ -234,6 +238,8 @@ mod tests {
     fn nothing_expires_after_a_rollback() {
         let mut all = [
             backup("first", 1, 1, 1),
+            // The version falls from 300 to 2 while the time advances, as after a rollback of a data
+            // directory.
             backup("before", 300, 2, 2),
             backup("after", 2, 3, 3),
             of_another_cluster("other", 1),
@@ -261,6 +267,7 @@ mod tests {
 
     #[test]
     fn time_is_doubtful_in_the_future_or_out_of_order() {
+        // The arguments are the wall clock times of four consecutive backups. It is now hour 100.
         let doubtful = |hours: [u64; 4]| {
             let all = hours.map(|hour| backup("", 1, 1, hour));
             [0, 1, 2, 3].map(|index| has_doubtful_time(&all, index, 100 * HOUR_MS))

@@ -135,6 +135,8 @@ async fn full_and_incremental_backups_round_trip() {
 #[tokio::test]
 async fn incremental_backup_merges_large_values() {
     let mut source = Source::new();
+
+    // Each value has 1.5 MiB.
     let old = "o".repeat(3 << 19);
     let new = "n".repeat(3 << 19);
     for key in 0..3 {
@@ -184,6 +186,8 @@ async fn incomplete_backup_leaves_no_file() {
     let error = source.save(broken).await.unwrap_err().to_string();
     assert!(error.contains("the leader is gone"), "{error}");
     let left = || std::fs::read_dir(source.dir.path()).unwrap().count();
+
+    // The unfinished files are removed in the background.
     while left() > 0 {
         tokio::task::yield_now().await;
     }

@@ -314,6 +314,8 @@ mod tests {
         let [mut first, mut second, third] = [1, 2, 3].map(|node| recorded(node, 2));
         assert_eq!(copy(&mut first, &second, 2) + copy(&mut first, &third, 2), 4);
         assert_eq!(requests_and_keys(&first), [(3, 300), (3, 300)]);
+
+        // `Some(2)` selects the metrics of node 2 alone.
         assert_eq!(first.sums(Some(2)).iter().map(|period| period.http).collect::<Vec<_>>(), [1, 1]);
 
         // Node 3 is down, and its group has no leader yet.
@@ -346,6 +348,8 @@ mod tests {
         assert_eq!(copy(&mut first, &recorded(2, last), last), HISTORY_PERIODS);
         assert_eq!(first.sums(None).len(), HISTORY_PERIODS);
         let mut joined = Periods::default();
+
+        // The new node lacks an hour of each of two nodes, which takes two responses.
         assert_eq!([(); 3].map(|()| copy(&mut joined, &first, last)), [HISTORY_PERIODS, HISTORY_PERIODS, 0]);
         assert_eq!(joined.sums(None), first.sums(None));
     }

@@ -130,6 +130,8 @@ mod tests {
     #[test]
     fn move_that_was_planned_from_stale_metadata_is_refused() {
         let mut metadata = bootstrap(5, 1).initial_metadata();
+
+        // This change records a manual number of voters, which the rebalancer's plan below has not seen.
         begin(&mut metadata, GroupChange::RemoveVoter(3));
         let voters = BTreeSet::from([1, 2]);
         let stale =

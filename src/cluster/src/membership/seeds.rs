@@ -215,7 +215,8 @@ mod tests {
         survey
     }
 
-    /// Returns the initial nodes that node 1 chooses if all nodes expect `expect`.
+    /// Returns the initial nodes that node 1 chooses if all nodes expect `expect`. The result is empty
+    /// (`[0; 0]` in the tests) if it does not bootstrap. `up` and `down` are as for `survey`.
     fn chosen(expect: usize, up: &[NodeId], down: usize) -> Vec<NodeId> {
         ids(&survey(node(1, expect), up.iter().map(|&id| node(id, expect)), down))
     }
@@ -229,6 +230,9 @@ mod tests {
         assert_eq!(chosen(3, &[1, 2, 3], 3), [0; 0], "half of six");
         assert_eq!(chosen(3, &[1, 2, 3, 4], 2), [1, 2, 3, 4]);
         assert_eq!(chosen(3, &[1, 2, 3, 4, 5, 6], 0), [1, 2, 3, 4, 5, 6]);
+
+        // The expected three suffice here, because they are a majority of five seeds. Of six they are not,
+        // so the cases above use all nodes that are up.
         assert_eq!(chosen(3, &[1, 2, 3, 4, 5], 0), [1, 2, 3]);
         assert_eq!(chosen(3, &[1, 2], 1), [0; 0], "a majority, but fewer than expected");
         assert_eq!(chosen(1, &[1], 2), [0; 0]);
@@ -249,12 +253,14 @@ mod tests {
 
     #[test]
     fn nodes_that_only_join_complete_the_majority_of_a_node_that_expects_one() {
+        // A node whose `bootstrap_expect` is 0 only joins, and never bootstraps a cluster.
         assert_eq!(ids(&survey(node(2, 1), [node(1, 0), node(2, 1)], 1)), [1, 2]);
         assert_eq!(ids(&survey(node(1, 0), [node(1, 0), node(2, 1)], 1)), [0; 0]);
     }
 
     #[test]
     fn one_node_with_auto_id_makes_the_others_wait_for_all_seeds() {
+        // `replaces` marks a node with `--auto-id`.
         let up = [node(1, 2), Applicant { replaces: true, ..node(2, 2) }];
         assert_eq!(ids(&survey(node(1, 2), up.clone(), 1)), [0; 0]);
         assert_eq!(ids(&survey(node(1, 2), up, 0)), [1, 2]);

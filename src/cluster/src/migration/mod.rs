@@ -298,6 +298,8 @@ mod tests {
     #[test]
     fn progress_estimates_the_rest() {
         assert_eq!(progress(0, 0, 100, Duration::ZERO).remaining_seconds, None);
+
+        // 25 slots with 10 MiB have moved in 2 s, and 75 slots are left.
         let transfer = progress(25, 10 << 20, 75, Duration::from_secs(2));
         assert_eq!(transfer.to_string(), "10.0M of 40.0M at 5.0M/s, about 6 s left");
     }

@@ -149,7 +149,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a group whose nodes are in these zones. The first ones vote.
+    /// Returns a meta group with one node for each letter of `zones`, which is the node's zone. The ids
+    /// begin at 1. The first `voters` nodes vote, and the others are learners that have caught up.
     fn group(zones: &str, voters: u64) -> MetaGroup {
         let node = |zone: char| PlacedNode { zone: zone.into(), trust: NodeTrust::Stable };
         let nodes: BTreeMap<_, _> = (1..).zip(zones.chars().map(node)).collect();
@@ -245,6 +246,9 @@ mod tests {
             let survives = voters.iter().all(|&node| 2 * meta.voters_in_zone(node, &voters) < voters.len());
             prop_assert!(voters.len() >= META_VOTERS_TARGET && voters.contains(&meta.leader));
             let target = meta.voters_target();
+
+            // A majority survives the loss of a zone only if the zone has at most `target / 2` of the
+            // voters.
             let usable: usize = ('a'..='d').map(|zone| zones.matches(zone).count().min(target / 2)).sum();
             prop_assert_eq!(survives, usable >= target);
         }

@@ -143,6 +143,7 @@ fn five_replicas_in_three_zones_survive_the_loss_of_each() {
     let mut cluster = Placement { replication_factor: 5, ..placement(&zones, &groups) };
     settle(&mut cluster);
     for group in cluster.groups.values() {
+        // Two pairs of voters share a zone, so the voters are spread as 2, 2 and 1.
         assert_eq!(cluster.zone_sharing(group.voters.iter().copied()), 2, "{group:?}");
     }
 }
@@ -186,6 +187,8 @@ fn leaders_spread_over_steady_nodes_and_stay_there() {
     let mut cluster = placement(&["", "", ""], &[&[1, 2, 3][..]; 7]);
     cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Suspect;
     let to = |cluster: &Placement| cluster.leader_moves().iter().map(|next| next.node).collect::<Vec<_>>();
+
+    // Node 1 leads all seven groups, and a suspect node gets none of them.
     assert_eq!(to(&cluster), [2, 2, 2]);
     cluster.nodes.get_mut(&3).unwrap().trust = NodeTrust::Stable;
     let moves = cluster.leader_moves();
@@ -197,6 +200,8 @@ fn leaders_spread_over_steady_nodes_and_stay_there() {
 
 #[test]
 fn leaders_spread_between_nodes_that_share_no_group() {
+    // Node 2 leads two groups and node 6 none. They share no group, so it takes two transfers, through a
+    // third node, until each node leads one.
     let voters: [&[NodeId]; 6] = [&[4, 5, 6], &[1, 5, 6], &[2, 4, 5], &[3, 4, 6], &[1, 2, 3], &[1, 2, 3]];
     let mut cluster = placement(&[""; 6], &voters);
     for (group, node) in cluster.groups.values_mut().zip([5, 1, 2, 4, 2, 3]) {
@@ -217,6 +222,8 @@ fn flapping_node_takes_longer_to_settle() {
     let mut steady = Vec::new();
     let mut was_steady = false;
     for now_ms in (0..10 * minute).step_by(1000) {
+        // The node is up and down for 8 s each. It must be up for 4 s to count as settled, but for 16 s or
+        // more from its second failure on.
         node.record(now_ms / 8000 % 2 == 0, now_ms);
         let is_steady = node.is_settled(now_ms);
         steady.extend((is_steady && !was_steady).then_some(now_ms));
@@ -271,6 +278,8 @@ fn manually_placed_group_only_has_its_lost_voters_replaced() {
         }
         assert_eq!(cluster.replica_move(), None, "{voters:?}");
         cluster.nodes.get_mut(&2).unwrap().trust = NodeTrust::Lost;
+
+        // Each of the three groups adds one replica and removes one.
         assert_eq!(settle(&mut cluster), 6);
         let expected: BTreeSet<NodeId> =
             voters.iter().map(|&node| if node == 2 { 6 } else { node }).collect();
@@ -359,10 +368,15 @@ fn new_cluster_has_equal_shares_after_spreading_over_zones() {
 
 #[test]
 fn nodes_that_join_together_are_one_step() {
+    // The cluster was sized for three nodes, and `steady_ms` have passed since the last one joined. The
+    // result is the new size, or `None` while the rebalancer still waits.
     let grown = |nodes: usize, steady_ms| {
         placement(&vec![""; nodes], &[&[1, 2, 3]]).grown_nodes(3, steady_ms, REPLACE_AFTER_MS)
     };
     let after = |steady_ms| [3, 4, 5, 6].map(|nodes| grown(nodes, steady_ms));
+
+    // A multiple of the replication factor counts at once. A single further node waits longest, because it
+    // may be replacing another.
     assert_eq!(after(JOIN_WINDOW_MS - 1), [None, None, None, Some(6)]);
     assert_eq!(after(JOIN_WINDOW_MS), [None, None, Some(5), Some(6)]);
     assert_eq!(after(REPLACE_AFTER_MS), [None, Some(4), Some(5), Some(6)]);

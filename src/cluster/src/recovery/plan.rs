@@ -342,6 +342,8 @@ mod tests {
     use super::*;
     use crate::recovery::settlement::OpenState;
 
+    /// Returns a replica whose log ends at this term and index. Two sets of voters are a joint
+    /// configuration.
     fn replica(term: u64, index: u64, voters: &[&[NodeId]]) -> ReplicaReport {
         ReplicaReport {
             last: LogFloor { term, node: 1, index },
@@ -376,6 +378,8 @@ mod tests {
             "a joint configuration"
         );
         assert_eq!(source([old(), replica(1, 20, &[&[2, 3, 4]])]), Some(2), "node 1 has been removed");
+
+        // A replica that may have lost entries in a power loss does not vote while a voter is missing.
         assert_eq!(source([old(), ReplicaReport { has_lost_power: true, ..old() }]), Some(1));
     }
 
@@ -401,6 +405,8 @@ mod tests {
             ..SurvivorReport::default()
         };
         let plan = RecoveryPlan::new(vec![report], &[2].into()).unwrap();
+
+        // The intact group keeps slots 50 to 99, which the outdated replica also claims.
         assert_eq!(plan.recovered_groups[&2].rolled_back_slots, [(100, 199)]);
         assert_eq!(plan.unowned_slots, [(200, 16383)]);
     }

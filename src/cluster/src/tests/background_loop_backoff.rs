@@ -79,6 +79,8 @@ fn failing_to_add_a_node_retries_once_per_round() {
     let leads = |node: &Simulated| node.node.probe(0, false).is_some_and(|probe| probe.role == Role::Leader);
     let leader = cluster.nodes.iter().position(leads).expect("the cluster is ready");
     cluster.at(leader, |node| async move { node.control.metadata.update(admit_all).await }).unwrap();
+
+    // Crash every node except the leader of the meta group, so that it has no quorum.
     let leader = cluster.nodes.remove(leader);
     for node in cluster.nodes.drain(..) {
         drop(node.crash(&mut TestRng(7)));

@@ -55,6 +55,8 @@ async fn backup_never_contains_a_partial_transaction() {
         })
     };
     let mut seen = BTreeSet::new();
+
+    // Take backups until they have shown 30 different states, so that many of them overlap with writes.
     while seen.len() < 30 {
         let values = values(&single).await;
         assert!(values.len() <= 1, "one transaction writes the same to all keys: {values:?}");
@@ -83,6 +85,8 @@ async fn imported_value_is_invisible_until_its_last_chunk() {
     let (last, others) = chunks.split_last().unwrap();
 
     let huge = ImportChunk { stored_bytes: u64::MAX, ..others[0].clone() };
+
+    // The last chunk is refused while the earlier ones are missing.
     assert_eq!(import(last.clone()).await.unwrap_err().kind, ErrorKind::Conflict);
     // A client repeats a chunk whose response it has lost.
     for chunk in others.iter().flat_map(|chunk| [chunk, chunk]) {

@@ -80,6 +80,8 @@ async fn majority_of_the_seeds_does_not_bootstrap_while_another_seed_has_a_clust
     second.shutdown().await;
 }
 
+/// A node *promises* to bootstrap only with one *coordinator*, the node that drives the bootstrap, so that
+/// it cannot become a member of two clusters.
 #[tokio::test(flavor = "multi_thread")]
 async fn promise_outlasts_a_restart_and_ends_only_when_its_coordinator_has_no_cluster() {
     let dir = quorate_test_dir::tempdir().unwrap();
@@ -104,6 +106,7 @@ async fn promise_outlasts_a_restart_and_ends_only_when_its_coordinator_has_no_cl
     let refusal = rival.bootstrap().init(vec![third.peer.to_string()]).await.unwrap_err();
     assert!(refusal.detail.contains("it has promised to bootstrap with node 1"), "{refusal}");
 
+    // Once node 1 is back, node 3 can learn that it has no cluster, which ends the promise.
     let coordinator = start(&dir, &first).await;
     assert!(rival.bootstrap().init(vec![third.peer.to_string()]).await.unwrap());
     for node in [coordinator, promiser, rival] {

@@ -21,6 +21,8 @@ const EMPTY_BYTES_MAX: u64 = 11 << 20;
 async fn filled_cluster() -> TestCluster {
     let cluster = TestCluster::on_sled(3, |config| {
         config.log_segment = Config::default().log_segment;
+
+        // The interval is in seconds.
         config.snapshot_interval = 1;
     })
     .await;

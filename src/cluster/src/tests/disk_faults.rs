@@ -22,6 +22,7 @@ const NOTHING_FREE: FakeProbe = |_| Ok(0);
 const PLENTY_FREE: FakeProbe = |_| Ok(1 << 40);
 const ALL: [Consistency; 3] = [Consistency::Linearizable, Consistency::Lease, Consistency::Local];
 
+/// Makes the node believe that its disk is full. `empty` undoes that.
 async fn fill(node: &ClusterNode) {
     node.control.storage.disk.set_probe(NOTHING_FREE);
     until("the node sees that its disk is full", || node.control.storage.disk.state().full.is_some()).await;
@@ -119,6 +120,8 @@ async fn full_former_leader_redirects_requests() {
     .await;
     let leader = cluster.leader(group).await;
     let client = (1..=3).find(|&node| node != former && node != leader).unwrap();
+
+    // Make the third node send its request to the former leader first.
     cluster.at(client).control.requests.router.cache_leader(group, Some(former));
     write(cluster.at(client), set("key", "new")).await.unwrap();
     cluster.at(former).control.storage.log_failed.store(true, std::sync::atomic::Ordering::Release);
@@ -145,6 +148,8 @@ async fn all_disks_full_rejects_writes_without_transfers() {
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     write(cluster.at(1), set("key", "old")).await.unwrap();
     let led_by = cluster.leader(group).await;
+
+    // The leader's disk fills last, so that it has no node to transfer its leadership to.
     for node in (1..=3).filter(|&node| node != led_by).chain([led_by]) {
         fill(cluster.at(node)).await;
     }
@@ -179,6 +184,8 @@ async fn majority_of_full_disks_rejects_writes_and_serves_reads() {
     let group = cluster.at(1).group_of(&super::fakes::key("key")).unwrap();
     write(cluster.at(1), set("key", "old")).await.unwrap();
     let leader = cluster.leader(group).await;
+
+    // These are the two followers.
     let [one, other] = [1, 2].map(|step| (leader - 1 + step) % 3 + 1);
     let parts = &cluster.at(leader).control;
     let replica = parts.storage.replicas.get(group).unwrap();
@@ -221,6 +228,8 @@ async fn failed_log_stops_the_node_without_data_loss() {
     // Until it stops, the node may forward writes to the next leader, where they succeed.
     for round in 0u32.. {
         let mut value = round.to_be_bytes().to_vec();
+
+        // Large values soon fill the segments that are already open. The first 4 bytes number the write.
         value.resize(100 << 10, 7);
         match write(cluster.at(failing), set("key", value.clone())).await {
             Ok(_) => acknowledged = Some(value),

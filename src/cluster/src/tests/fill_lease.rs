@@ -1,4 +1,7 @@
 //! Only one of many readers fetches a missing key, and late fills are rejected.
+//!
+//! That reader has the key's *fill lease*. It fetches the value from the *origin*, the database behind the
+//! cache, and stores it with a *fill*. Any other write to the key revokes the lease.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -102,6 +105,8 @@ async fn abandoned_fill_lease_expires() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn refresh_ahead_and_negative_caching() {
     let cluster = TestCluster::start().await;
+
+    // A reader gets the lease for an existing key if less than `refresh` of its TTL remains.
     let read_or_fill = async |node, refresh| {
         let options = FillOptions { lease_ttl: LONG, wait_until: Instant::now(), refresh };
         cluster.at(node).fill_leases().read_or_fill(read("k"), options, within(LONG)).await.unwrap()
@@ -193,6 +198,9 @@ async fn check_no_stale_fill(gone: Removal) {
     let _running = ONE_AT_A_TIME.lock().await;
     let cluster = Arc::new(TestCluster::start().await);
     let origin = Arc::new(Origin::default());
+
+    // The highest value of the origin after which a removal was acknowledged. No later read may return
+    // less.
     let floor = Arc::new(AtomicU64::new(0));
     let is_done = Arc::new(AtomicBool::new(false));
     let hits = Arc::new(AtomicUsize::new(0));

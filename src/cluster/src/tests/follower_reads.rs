@@ -50,6 +50,9 @@ async fn follower_never_returns_the_old_value_of_a_committed_transaction() {
     for name in [&locked, &other] {
         write(follower, set(name, "old")).await.unwrap();
     }
+
+    // Once both groups have prepared a write of "new", the transaction has committed. It has no
+    // coordinator, so neither group is notified.
     for name in [&locked, &other] {
         prepare(follower, TxnId(1), &key(name)).await;
     }
@@ -70,9 +73,13 @@ async fn missing_key_is_not_changed_by_an_earlier_commit_in_its_slot() {
     for name in [&written, &other] {
         prepare(node, TxnId(1), &key(name)).await;
     }
+
+    // The hash tag puts the missing key into the slot of the written one.
     let missing = key(&format!("{{{written}}}missing"));
     let watch = Read::new(missing.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let unchanged = node.read(watch, within(LONG)).await.unwrap().unchanged();
+
+    // This read waits until the transaction is resolved.
     read(node, &written, Consistency::Linearizable).await.unwrap();
     assert!(node.are_unchanged(&[(missing, unchanged)], within(LONG)).await.unwrap());
 }

@@ -53,6 +53,8 @@ async fn concurrent_writes_are_batched_and_get_their_own_replies() {
 async fn rejected_batch_is_retried_individually() {
     let full = Error::not_applied(ErrorKind::QuotaExceeded, "full").group(REMOTE_GROUP);
     let returned = full.clone();
+
+    // Call 1 is the batch, and calls 2 and 3 are the two writes on their own.
     let (mut outcomes, calls) = two_at_once(move |call| match call {
         3 => written(&Ok(replied(&[Reply::Done]))),
         _ => written(&Err(Declined::Error(returned.clone()))),
@@ -64,6 +66,7 @@ async fn rejected_batch_is_retried_individually() {
     assert_eq!(calls, 3);
 }
 
+/// To *recover* a write, the node queries the leader for the replies that the group has stored for it.
 #[tokio::test]
 async fn batch_with_an_unknown_outcome_is_recovered_as_a_whole() {
     let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
@@ -72,6 +75,8 @@ async fn batch_with_an_unknown_outcome_is_recovered_as_a_whole() {
     let mut encoded = Vec::new();
     put_replies(&mut encoded, &stored);
     let recovered = written(&Ok(replied(&[Reply::Recovered(encoded.into())])));
+
+    // The first response is missing, cannot be decoded, lacks a reply, or reports an unknown outcome.
     for first in [None, Some(Bytes::from_static(b"\x09")), too_short, written(&Err(Declined::Error(unknown)))]
     {
         let recovered = recovered.clone();

@@ -60,6 +60,10 @@ fn lone_read_and_lone_write_take_the_fewest_frames_at_each_kind_of_node() {
     let (mut cluster, nodes) = start(one_group);
     let reads = nodes.map(|at| frames(&mut cluster, |cluster| drop(cluster.read(at))));
     let writes = nodes.map(|at| frames(&mut cluster, |cluster| drop(cluster.write(at, "value").unwrap())));
+
+    // The counts are for the leader, a follower, and the node without a replica. A read takes one round
+    // trip between the leader and a follower, which are a majority. A write takes one to each follower.
+    // Forwarding the request to the leader adds another.
     assert_eq!((reads, writes), ([2, 2, 4], [4, 6, 6]));
 }
 
@@ -109,6 +113,9 @@ fn only_a_follower_with_local_reads_learns_of_each_commit() {
     let read_locally = |cluster: &mut Cluster| {
         cluster.at(follower, |node| async move { read(&node, "key", Consistency::Local).await }).unwrap()
     };
+
+    // After a local read, a write takes 6 frames instead of 4, because that follower is notified of the
+    // commit.
     read_locally(&mut cluster);
     assert_eq!(frames(&mut cluster, |cluster| drop(cluster.write(leader, "value").unwrap())), 6);
     cluster.write(leader, "new").unwrap();
@@ -120,6 +127,8 @@ fn only_a_follower_with_local_reads_learns_of_each_commit() {
 fn read_that_must_wait_is_sent_again_alone() {
     let (mut cluster, [_, _, outsider]) = start(one_group);
     cluster.at(outsider, |node| async move {
+        // The read of an expired key must wait until a log entry has advanced the group's time. It is
+        // batched with the other read at first.
         write(&node, super::idle::expiring("due", 10)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(15)).await;
         let [due, other] = ["due", "key"].map(|name| read(&node, name, Consistency::Linearizable));
@@ -130,9 +139,13 @@ fn read_that_must_wait_is_sent_again_alone() {
 /// A paused node keeps its connections, so only the delay shows that it will not respond.
 #[test]
 fn paused_follower_delays_only_one_read() {
+    // Try both followers, because a read needs the confirmation of only one.
     for nth in 0..2 {
         let (mut cluster, [leader, _, outsider]) = start(|config| config.groups = 1);
         let follower = (0..4).filter(|&at| at != leader && at != outsider).nth(nth).unwrap();
+
+        // A node that is not in `nodes` is not driven. Removing it also shifts the indexes of the later
+        // nodes.
         let paused = cluster.nodes.remove(follower);
         let waits = [(); 3].map(|()| {
             cluster.at(outsider - usize::from(outsider > follower), |node| async move {

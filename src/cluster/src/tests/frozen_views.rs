@@ -18,6 +18,8 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
         let cluster =
             TestCluster::of(2, |config| (config.groups, config.replication_factor) = (groups, 1)).await;
         let group = cluster.at(1).group_of(&key("large")).unwrap();
+
+        // Only one node has the key, so the other must read it through the network.
         let (owner, other) = if cluster.at(1).storage().has_replica(group) { (1, 2) } else { (2, 1) };
         let owner = cluster.at(owner);
         let other = cluster.at(other);
@@ -35,6 +37,8 @@ async fn data_that_is_deleted_during_a_fetch_or_a_mirror_transfer_is_charged() {
 
         let list = Collection::List(vec![vec![0_u8; 1024]; VALUE_BYTES / 1024].into_iter().collect());
         harness::write(owner, set(Bytes::new(), Content::Collection(list))).await.unwrap();
+
+        // `fetched`, and later `parts`, keep the owner's clones alive until they are dropped.
         let mut fetched = None;
         other
             .control

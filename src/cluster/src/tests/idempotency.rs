@@ -68,6 +68,8 @@ async fn a_counter_counts_each_request_once() {
     for client in clients {
         client.await.unwrap();
     }
+
+    // Adding 0 reads the counter.
     let total = cluster.at(1).write(incr("hits", 0), within(LONG)).await.unwrap();
     let Reply::Written(written) = total.reply else { panic!("{total:?}") };
     assert_eq!(written.value.unwrap(), sum.load(SeqCst).to_string());

@@ -69,6 +69,8 @@ fn eighteen_idle_nodes_send_at_most_5000_frames_a_second_and_notice_a_pause() {
     let mut cluster = Cluster::start_with(1, 18, group_for_each_node);
     assert!(frames_per_second(&mut cluster) <= 5000);
     let (leader, remote) = leader_and_remote(&cluster);
+
+    // A node that is not in `nodes` is not driven, which pauses it. The later nodes' indexes shift by one.
     let paused = cluster.nodes.remove(leader);
     let waited = cluster.at(remote - usize::from(remote > leader), |node| async move {
         let started = Instant::now();
@@ -103,6 +105,9 @@ fn steady_expiry_takes_at_most_12_entries_a_second() {
     let mut cluster = Cluster::start_with(1, 3, defaults);
     let (entries, left) = cluster.at(cluster.leader(), |node| async move {
         let replica = node.storage().replica(1).unwrap();
+
+        // One key expires every 2 ms. The leader must remove them with one log entry in each 100 ms
+        // (`EXPIRY_INTERVAL`), not with one for each key.
         let keys: Vec<_> = (1..=500 * SECONDS).map(|n| expiring(&n.to_string(), 2 * n)).collect();
         replica.propose(Batch::new(&keys)).await.unwrap();
         let before = replica.status().view(false);

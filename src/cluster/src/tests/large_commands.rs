@@ -24,6 +24,8 @@ async fn large_append_is_applied_once_although_its_leader_stops() {
     });
     let writer = node.clone();
     let writing = tokio::spawn(async move { writer.write(append, within(LONG)).await });
+
+    // Each log entry *stages* one chunk of the command in the map, until the command is complete.
     until("some chunks are staged", || replica.map().read().bytes() >= CHUNK_BYTES as u64).await;
     cluster.stop(leader).await;
 

@@ -28,8 +28,9 @@ struct Work {
     /// The key to which each worker appends its fencing token.
     log: Key,
     is_done: AtomicBool,
-    /// The number of writes that succeeded. `late` counts those that came too late.
+    /// The number of writes that succeeded.
     made: AtomicUsize,
+    /// The number of writes that failed, normally because the worker had lost the lock.
     late: AtomicUsize,
 }
 
@@ -60,6 +61,8 @@ impl Work {
             else {
                 continue;
             };
+
+            // Pause until the lock has expired, so that the write comes too late.
             if round % 3 == 0 {
                 sleep(Duration::from_millis(2 * TTL_MS)).await;
             }
@@ -119,6 +122,9 @@ async fn fenced_write_is_atomic_with_the_lock_check() {
     let lock = lock_key(0, b"a").unwrap();
     let taken = node.locks().acquire(&lock_request(&lock, "first", 60_000), within(LONG)).await.unwrap();
     let LockResult::Acquired(acquired) = taken else { panic!("{taken:?}") };
+
+    // The first key is in the slot of the lock, and the second is not. The lock changes its owner between
+    // the first owner's check (`acquired`) and its write.
     for log in ["{lock:a}", "log"].map(key) {
         assert!(node.locks().release(&lock, "first", within(LONG)).await.is_ok());
         node.locks().acquire(&lock_request(&lock, "second", 60_000), within(LONG)).await.unwrap();
@@ -132,6 +138,7 @@ async fn fenced_write_is_atomic_with_the_lock_check() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: over a second of CPU time"]
 async fn late_fenced_write_is_rejected() {
+    // The hash tag puts the lock and the log into one slot.
     fences_only_grow("{job}", "{job}:log").await;
 }
 

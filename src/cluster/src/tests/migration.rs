@@ -157,6 +157,8 @@ async fn migration_to_a_small_group_evicts_nothing() {
     let from = node.group_of(&keys[0]).unwrap();
     let slot = keys[0].slot();
     let to = from % 3 + 1;
+
+    // Shrink the destination to one slot.
     let (first, last) = node.control.requests.router.metadata().unwrap().table().slots_of(to).spans()[0];
     done(node, node.migration().move_slots((first + 1, last), from).await).await;
     for key in &keys {
@@ -278,6 +280,8 @@ async fn add_groups_fails_without_enough_replicas() {
 async fn operation_fails_when_its_process_is_gone() {
     let cluster = TestCluster::start().await;
     for by in 1..=3 {
+        // Record an operation in the name of node `by`, which does not execute it, as after a restart of
+        // that node.
         let before = new_operation(by, OperationKind::MoveSlots, None, None);
         let node = cluster.at(by % 3 + 1);
         node.control.operations.record(before.clone()).await.unwrap();

@@ -18,6 +18,7 @@ fn name(number: usize) -> String {
     format!("key-{}", "k".repeat(number + 1))
 }
 
+/// The appends to each key must take effect in the order of the request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_are_in_request_order_and_writes_in_key_order() {
     let single = SingleNode::start().await;

@@ -28,6 +28,7 @@ async fn consistency_check_names_the_node_and_the_slot_of_a_divergence() {
         "{clean:?}"
     );
 
+    // Make the replica of node 3 diverge, by changing its map without a log entry.
     let group = cluster.at(3).group_of(&key("7")).unwrap();
     let mut stray = BatchBuilder::new();
     stray.push(&set("7", "other"));
@@ -65,6 +66,8 @@ async fn setting_reaches_every_node_and_survives_a_restart() {
         config.host.memory_bytes = Some(5 << 30);
     })
     .await;
+
+    // The limit would take all of the host's memory. The valid setting is refused along with it.
     let refused = change(cluster.at(1), &[("slow-log", Some("7ms")), ("memory-max", Some("5GiB"))]).await;
     assert!(refused.unwrap_err().contains("does not fit into the memory of node 1"));
     assert!(cluster.at(1).metadata_store().read().await.unwrap().0.config.is_empty());

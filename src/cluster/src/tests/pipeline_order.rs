@@ -87,6 +87,7 @@ async fn pipelines_keep_their_order_beside_locks_and_slot_migrations() {
     let observed = ordered.clone();
     let reader = tokio::spawn(async move {
         loop {
+            // Read the counters in reverse order. None may be lower than that of a later command.
             let mut later = 0;
             for key in observed.iter().rev() {
                 let count = counter(&reader, key).await;
@@ -153,6 +154,8 @@ async fn large_replies_cut_off_a_suffix_that_has_not_taken_effect() {
         node.write(set(key, vec![b'x'; 1 << 20]), within(LONG)).await.unwrap();
     }
     let count = beside(&keys[0], "count");
+
+    // The reads would return 64 MiB, which exceeds the limit on a pipeline's replies.
     let commands: Vec<Command> =
         keys.iter().cycle().take(64).flat_map(|key| [incr(&count), get(key)]).collect();
     let Completed { results, stop } =
@@ -165,6 +168,8 @@ async fn large_replies_cut_off_a_suffix_that_has_not_taken_effect() {
             .all(|result| result.as_ref().is_ok_and(|done| !matches!(done.reply, Reply::Rejected(_))))
     );
     assert_eq!(stop, Some(Stop::Limit));
+
+    // Every other command is an increment, and only those with a result may have taken effect.
     assert_eq!(counter(node, &count).await, executed.div_ceil(2));
 }
 
@@ -202,6 +207,8 @@ async fn pipeline_commits_while_another_one_waits_for_a_latched_key() {
     let keys = one_of_each_group(node);
     let blocked: Vec<Command> = keys.iter().map(incr).collect();
     let free: Vec<Command> = keys.iter().map(|key| incr(&beside(key, "free"))).collect();
+
+    // Writes to the latched key wait until `latches` is dropped.
     let latches = node.latch(&keys[..1], within(LONG)).await.unwrap();
     let other = async {
         replies(node, &free).await;

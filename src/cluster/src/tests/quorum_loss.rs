@@ -73,6 +73,8 @@ async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
         config.replication_factor = 5;
     })
     .await;
+
+    // Nodes 1 and 5 miss the write, so of the later survivors 1 and 2, only node 2 has it.
     cluster.stop(1).await;
     cluster.stop(5).await;
     // The quorum needs node 2.
@@ -103,6 +105,7 @@ async fn recovery_uses_the_most_advanced_replica_and_refuses_lost_nodes() {
     recover(&mut cluster, &second).await;
     assert_eq!(read(cluster.at(1), "key", Consistency::Linearizable).await.unwrap().unwrap(), "new");
 
+    // The recovered cluster has a new id, so it refuses a lost node that returns.
     cluster.restart(3).await;
     let survivor = cluster.config(1).peer.to_string();
     let probe = rpc::json(&cluster.at(3).control.bootstrap.applicant());
@@ -122,6 +125,9 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     for name in [&lost, &locked, &free] {
         cluster.at(5).write(set(name, "old"), within(LONG)).await.unwrap();
     }
+
+    // Group 1 loses its quorum. The transaction below locks a key in group 2, and cannot be resolved
+    // without group 1.
     cluster.stop(3).await;
     let node = cluster.at(5);
     let lock = Prepare::lock(TxnId(7), Txn::new(Vec::new(), vec![set(&locked, "new")]));
@@ -135,7 +141,8 @@ async fn lock_names_the_lost_group_and_recovery_releases_it() {
     ] {
         assert!(error.group == Some(1) && error.detail.contains("waits for group 1"), "{error}");
     }
-    // Found by seed 334 of the profile `five-nodes`.
+    // The query for the outcome of a proposal in group 1 must keep trying until its deadline, although the
+    // group is down. Found by seed 334 of the profile `five-nodes`.
     let proposal = node.delegate(1);
     let recovery = timeout(50 * ROUTE_PAUSE, proposal.recover(within(LONG))).await;
     assert!(recovery.is_err(), "an outcome is given up before its deadline: {recovery:?}");
@@ -176,6 +183,8 @@ async fn namespace_change_names_the_group_that_lacks_it_and_completes_later() {
     assert_eq!(error.outcome, Some(Outcome::Unknown));
     cluster.restart(3).await;
     let replica = cluster.at(2).storage().replica(1).unwrap();
+
+    // 1024 is the id of the first named namespace. The lower ids are the numbered databases.
     until("group 1 has the change", || replica.map().read().namespaces().ttl_policies.contains_key(&1024))
         .await;
 }
@@ -185,6 +194,8 @@ async fn recovery_takes_the_namespaces_that_only_a_data_group_has() {
     let mut cluster = TestCluster::on_sled(3, |config| config.groups = 1).await;
     // The data group gets a change whose entry in the meta group is lost.
     let mut lost = cluster.at(1).metadata_store().read_for_update().await.unwrap();
+
+    // 1024 is the id of the first named namespace.
     lost.namespaces.insert("orders".to_owned(), 1024);
     lost.settings.entry(1024).or_default();
     lost.namespaces_created = 1;
@@ -209,6 +220,8 @@ async fn fragmentation_of_a_dead_node_stops_lowering_the_memory_limit() {
     config.memory_max = 256 << 20;
     let mut capacity = Capacity::of(&config);
     let full_limit = capacity.memory_max(None);
+
+    // `gap_bytes` is the memory that is lost to fragmentation.
     capacity.gap_bytes = 1 << 30;
     assert!(capacity.memory_max(None) < full_limit);
 

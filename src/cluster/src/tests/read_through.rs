@@ -88,6 +88,7 @@ async fn loading(settings: LoaderSettings) -> (TestCluster, u16) {
     (cluster, namespace)
 }
 
+/// Returns whether this call has fetched and stored the key.
 async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
     let key = Key::new(namespace, name.as_bytes()).unwrap();
     node.read_through().load(&[key], within(LONG)).await.remove(0).map(|loaded| loaded == LoadedKey::Stored)
@@ -96,10 +97,14 @@ async fn load(node: &ClusterNode, namespace: u16, name: &str) -> Result<bool> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_namespace_fetches_each_missing_key_once() {
     let (origin, settings) = Origin::start().await;
+
+    // The origin's values live for 60 s, so a refresh is due after one second.
     let (cluster, namespace) = loading(LoaderSettings { refresh_ms: Some(59_000), ..settings }).await;
     let readers = (0..100).map(|reader| load(cluster.at(reader % 3 + 1), namespace, "a"));
     let fetched = join_all(readers).await.into_iter().map(Result::unwrap).filter(|fetched| *fetched).count();
     assert_eq!((fetched, origin.fetches.load(SeqCst)), (1, 1));
+
+    // The absence of a key is cached too, so three loads cause one fetch.
     for node in [1, 2, 3] {
         assert!(load(cluster.at(node), namespace, "none").await.is_ok());
     }
@@ -120,6 +125,8 @@ async fn a_namespace_fetches_each_missing_key_once() {
 async fn readers_revoke_the_fill_lease_of_a_node_that_is_down() {
     let (origin, settings) = Origin::start().await;
     let (mut cluster, namespace) = loading(settings).await;
+
+    // Node 3 takes the key's fill lease, the exclusive right to fetch it, for an hour.
     let key = Key::new(namespace, b"a").unwrap().fill_lease();
     let lease = LockAcquisition { key, owner: "3".to_owned(), ttl_ms: 3_600_000, wait_until: Instant::now() };
     cluster.at(3).locks().acquire(&lease, within(LONG)).await.unwrap();
@@ -162,9 +169,12 @@ async fn failing_origin_opens_the_circuit_breaker() {
         let failed = load(cluster.at(1), namespace, name).await.unwrap_err();
         assert_eq!(failed.kind, ErrorKind::OriginFailed, "{name}: {failed}");
     }
+
+    // Fail until the circuit breaker opens, which an error with a retry delay shows.
     while load(cluster.at(1), namespace, "broken").await.unwrap_err().retry_after_ms.is_none() {}
     assert!(origin.fetches.load(SeqCst) <= ORIGIN_FAILURES_MAX as usize + 1);
-    // Other nodes and namespaces have their own circuit breakers.
+    // Other nodes have their own circuit breakers. An open one affects neither a cached key nor a namespace
+    // without a loader.
     assert_eq!(load(cluster.at(2), namespace, "a").await, Ok(true));
     assert_eq!(load(cluster.at(1), namespace, "a").await, Ok(false));
     assert_eq!(load(cluster.at(1), 0, "b").await, Ok(false));

@@ -43,6 +43,9 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
     let started = node.membership().change_group(1, GroupChange::AddLearner(4)).await.unwrap();
     let finished = node.operations().wait(&started.id, Instant::now() + LONG).await.unwrap();
     assert_eq!(finished.state, OperationState::Done);
+
+    // Record a slot migration that does nothing. Its heartbeat below keeps it running during the
+    // replacement.
     let moving = node.control.operations.create(OperationKind::MoveSlots, None, None);
     node.control.operations.record(moving.clone()).await.unwrap();
     cluster.stop(2).await;
@@ -55,6 +58,7 @@ async fn dead_node_is_replaced_despite_a_learner_and_a_migration() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: over a second of CPU time"]
 async fn group_without_quorum_does_not_block_healing() {
+    // Group 1 has the voters 1, 2 and 3, so it loses its quorum. Group 2 has 2, 3 and 4.
     let mut cluster = TestCluster::of(5, |config| {
         heals(config);
         config.groups = 2;
@@ -93,6 +97,8 @@ async fn learner_of_an_interrupted_addition_is_removed_but_a_requested_one_stays
     let node = cluster.at(cluster.leader(1).await);
     node.membership().await_change(1, GroupChange::AddLearner(requested)).await.unwrap();
     let replica = node.control.storage.replicas.get(1).unwrap();
+
+    // Exclude other membership changes, so that the learner is not removed before the setup is complete.
     let changing = loop {
         match node.membership().try_lock(1) {
             Some(changing) => break changing,
@@ -114,6 +120,8 @@ async fn wrong_replica_sets_in_the_metadata_are_corrected() {
     let node = cluster.at(1);
     let wrong = |metadata: &mut ClusterMetadata| {
         metadata.groups.extend([(1, BTreeSet::from([1, 2])), (2, BTreeSet::from([1, 2, 3, 4]))]);
+
+        // The operation only marks this write, so that the wait below cannot succeed on older metadata.
         metadata.record(new_operation(1, OperationKind::Other, None, None));
         Ok(MetadataChange::Write(()))
     };
@@ -170,6 +178,7 @@ async fn cancelled_migration_suspends_slot_rebalancing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn new_cluster_with_more_nodes_than_replicas_has_several_groups() {
+    // 0 selects the number of groups automatically.
     let cluster = TestCluster::of(2, |config| (config.groups, config.replication_factor) = (0, 1)).await;
     let metadata = metadata(cluster.at(1));
     assert_eq!((metadata.groups.len(), metadata.adds_groups), (2, true));
@@ -186,6 +195,7 @@ async fn configured_number_of_groups_is_fixed() {
 #[ignore = "slow: over a second of CPU time"]
 async fn interrupted_growth_is_completed() {
     let mut cluster = TestCluster::of(1, |config| {
+        // 0 selects the number of groups automatically.
         config.groups = 0;
         config.replication_factor = 1;
         config.replace_after = 2_000;

@@ -8,7 +8,8 @@ use quorate_primitives::NodeId;
 
 use super::harness::{TestCluster, read, set, until, write};
 
-/// Starts a stopped node at its old address, with an empty data directory and a new id.
+/// Starts a stopped node at its old address, with an empty data directory and a new id. The test cluster
+/// still refers to it by its first id, `node`.
 async fn restart_empty(cluster: &mut TestCluster, node: NodeId, id: NodeId) {
     let config = cluster.config(node);
     config.id = id;

@@ -43,6 +43,9 @@ async fn removed_replica_is_deleted_and_can_rejoin() {
 
     change(cluster.at(leader), group, GroupChange::RemoveVoter(gone)).await;
     until("nothing is left but the vote", || stored(cluster.at(gone), group) == (0, false, true)).await;
+
+    // The node also keeps its *log floor*: the position at which its log ended, which still counts in
+    // elections.
     let floors = |cluster: &TestCluster| IdentityFile::read(&cluster.dir(gone)).unwrap().unwrap().floors;
     assert_eq!(floors(&cluster).keys().collect::<Vec<_>>(), [&group]);
 
@@ -96,6 +99,8 @@ async fn replica_that_is_still_needed_keeps_its_data() {
     let other = (1..=3).find(|node| *node != leader).unwrap();
     let node = cluster.at(other);
     let before = stored(node, group);
+
+    // `async { false }` stands for a leader that does not confirm the removal.
     let retired =
         node.control.storage.replicas.retire(group, async { false }, |_| panic!("nothing goes")).await;
     assert!(!retired.unwrap());

@@ -56,7 +56,8 @@ async fn written_to_a_leader_that(first: Option<Bytes>, recovery: Reply) -> (Res
     )
 }
 
-/// The responses that leave the outcome of a write unknown.
+/// The responses that leave the outcome of a write unknown: none at all, an error that says so, and bytes
+/// that cannot be decoded.
 fn lost_responses() -> [Option<Bytes>; 3] {
     let unknown = Error::unknown(ErrorKind::NoLeader, "its leadership was lost").group(REMOTE_GROUP);
     [None, written(&Err(Declined::Error(unknown))), Some(Bytes::from_static(b"\x09"))]
@@ -73,6 +74,8 @@ async fn applied_write_gets_its_stored_reply_and_is_not_sent_again() {
     }
 }
 
+/// `Decided(false)` means that the write was not applied, and is *fenced*: the group will refuse it if it
+/// still arrives. So it is safe to send it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fenced_write_is_sent_again() {
     assert_eq!(written_to_a_leader_that(None, Reply::Decided(false)).await, (Ok(done()), 3));
@@ -89,6 +92,8 @@ async fn write_whose_record_has_expired_is_unknown_and_not_sent_again() {
 async fn write_that_cannot_be_recovered_is_unknown() {
     let single = SingleNode::start().await;
     let refusal = written(&Err(Declined::Error(Error::not_applied(ErrorKind::QueueFull, "full"))));
+
+    // The write gets no response, and every later call is refused.
     let leader = FakePeer::start(2, rpc::WRITE, move |call| refusal.clone().filter(|_| call > 1)).await;
     single.introduce(2, &leader.addr());
     assert_eq!(write(&single).await.unwrap_err().outcome, Some(Outcome::Unknown));
@@ -185,6 +190,8 @@ async fn circular_leader_hints_end_at_the_deadline() {
     let expected = if error.kind == ErrorKind::Timeout { Outcome::Unknown } else { Outcome::NotApplied };
     assert_eq!(error.outcome, Some(expected), "{error:?}");
     assert!(Instant::now() < deadline + SECOND);
+
+    // With a pause of 10 ms (`ROUTE_PAUSE`) between them, about 100 attempts fit into the second.
     assert!((2..=110).contains(&(one.calls() + other.calls())), "{} + {}", one.calls(), other.calls());
 }
 

@@ -293,6 +293,8 @@ fn snapshot_corrupt_at_runtime_is_retaken() {
         replica.snapshots().take(Instant::now() + TIME_SLICE * 10_000).await.unwrap();
         node.control.storage.replicas.deps().snapshots.current(META_GROUP).unwrap()
     });
+
+    // Corrupt one stored value after another, until `corrupt` finds one that is corrupt already.
     assert!((0..100).any(|nth| !cluster.nodes[0].snapshots.corrupt(nth)), "all that is stored is corrupt");
     assert!(taken.read_raw(0).unwrap_err().is_corruption());
     cluster.until(|nodes| {

@@ -1,4 +1,7 @@
 //! Cuts the logs of real maps at every combination of positions, and settles them.
+//!
+//! After a lost quorum, the groups' logs may end at different moments. *Settling* decides every open
+//! transaction and gives every slot exactly one owner.
 
 use std::collections::BTreeSet;
 
@@ -80,6 +83,10 @@ fn transaction_commits_if_a_commit_record_or_every_prepare_survives() {
         (group, Command::Prepare(Prepare { participants: vec![1, 2], ..lock }))
     };
     let history = vec![prepare(1), prepare(2), (1, Command::Finish(Finish { id: ID, commits: true }))];
+
+    // Each case has the number of steps of `history` up to which the logs of groups 1 and 2 survive, and
+    // whether each group then has its key. In the last case, group 2 has lost its part of a committed
+    // write.
     for (ends, expected) in
         [([1, 0], [false, false]), ([2, 2], [true, true]), ([3, 2], [true, true]), ([3, 0], [true, false])]
     {
@@ -90,6 +97,8 @@ fn transaction_commits_if_a_commit_record_or_every_prepare_survives() {
             expected,
             "{ends:?}"
         );
+
+        // A recovered group skips ahead to higher versions. `before` returns 0 if there was no such skip.
         assert_eq!(SkipVersions::before(maps[&1].version()), 0, "the intact group keeps its versions");
     }
 }
@@ -114,6 +123,8 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
         removed: Vec::new(),
         keys: Vec::new(),
     };
+
+    // The slot migrates from group 1 to group 2, which then overwrites the key.
     history.extend([
         (2, Command::CopySlots(CopySlots { id: ID, start: Some(slots.clone()), keys })),
         (1, Command::ReleaseSlots(ReleaseSlots { id: ID, coordinator: 2, slots })),
@@ -127,6 +138,9 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
             .filter_map(|map| if let Lookup::Hit(entry) = map.get(&key) { Some(entry.version) } else { None })
             .max()
     };
+
+    // The failure happens after `now` steps. Each group's log may have lost any number of its last steps,
+    // except for the first write and the start of the copy.
     for now in 2..=history.len() {
         let issued = version_in(&maps_after(&history, [now, now]));
         for ends in (1..=now).flat_map(|source| (2..=now).map(move |destination| [source, destination])) {
@@ -137,6 +151,8 @@ fn migrating_slot_gets_one_owner_with_its_newest_surviving_keys_and_higher_versi
                 (1..).zip(ends).filter(|(_, end)| *end < now).map(|(group, _)| group).collect(),
             );
             assert_eq!(version_in(&maps), Some(survived), "{ends:?} of {now}");
+
+            // Only the slot's owner accepts the write. Its version must exceed all from before the failure.
             for group in [1, 2] {
                 apply(&mut maps, &(group, set(key.clone())));
             }
