@@ -133,7 +133,7 @@ pub(crate) fn diagnose(group: GroupId, deps: &GroupDeps) -> anyhow::Result<Optio
         tracing::error!(
             group,
             corruption = why,
-            "snapshot corrupt; it is set aside, since the log holds everything"
+            "snapshot corrupt; deleting it, because the log contains the whole state"
         );
         deps.snapshots.remove(group)?;
         return Ok(None);
