@@ -240,6 +240,7 @@ fn search_ignores_comments_and_longer_identifiers() {
     assert!(source("use sled::Db; // fast").uses("sled"));
     assert!(!source("// sled\nlet x = 1; // sled").uses("sled"));
     assert!(!source("let unsledded = brand();").uses("rand"));
+    assert!(!source("let unsledded = brand();").uses("sled"));
 }
 
 /// The manifests disable the test targets that would be empty, so a test that is added there would not run.

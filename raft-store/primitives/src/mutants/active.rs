@@ -66,7 +66,7 @@ mod tests {
             with(None, || assert!(!active(Mutant::ForgetVote)));
             let inner = std::panic::catch_unwind(|| with(Some(Mutant::ApplyTwice), || panic!("inside")));
             assert!(inner.is_err() && active(Mutant::ForgetVote));
-            let elsewhere = || with(None, || active(Mutant::ForgetVote));
+            let elsewhere = || active(Mutant::ForgetVote);
             assert!(!std::thread::spawn(elsewhere).join().unwrap());
         });
     }

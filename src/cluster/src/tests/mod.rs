@@ -14,6 +14,7 @@ mod fakes;
 mod fill_lease;
 mod follower_reads;
 mod forward_batching;
+#[cfg(feature = "simulation")]
 mod frames;
 mod frozen_views;
 mod harness;

@@ -98,8 +98,7 @@ async fn revocation_reaches_every_node_in_time() {
         let deleted = Instant::now();
         for (index, redis) in connections.iter_mut().enumerate() {
             eventually("the token is refused", async || {
-                (read(index, token.clone()).await >= 401 && read(index, token.clone()).await != 404)
-                    .then_some(())
+                (read(index, token.clone()).await == 401).then_some(())
             })
             .await;
             assert!(is_refused(redis, "GET a").await, "node {index}");

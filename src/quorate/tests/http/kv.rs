@@ -120,8 +120,9 @@ async fn incr_and_append() {
         (json!(15), json!(true))
     );
     assert_eq!(client.patch(path, r#"{"op":"incr"}"#).await.json(200)["value"], 16);
-    assert_eq!(client.patch(path, r#"{"op":"incr","by":-20}"#).await.json(200)["value"], -4);
-    assert_eq!(client.get(path).await.json(200)["version"], client.get(path).await.json(200)["version"]);
+    let decremented = client.patch(path, r#"{"op":"incr","by":-20}"#).await.json(200);
+    assert_eq!(decremented["value"], -4);
+    assert_eq!(client.get(path).await.json(200)["version"], decremented["version"]);
 
     client.put(path, &format!("{{\"value\":{}}}", i64::MAX)).await.json(200);
     client.patch(path, r#"{"op":"incr"}"#).await.not_applied(422, "invalid-value");

@@ -62,11 +62,11 @@ fn non_canonical_and_invalid_records_are_rejected() {
         (b"\0\x81\0k\x01\x01\0", "a longer varint than needed"),
         (b"\0\x01k\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02\x01\0", "a varint of 65 bits"),
         (b"\x08\x01k\x01\x01\0\0", "a modified flag with a zero offset"),
-        (b"a modification time that overflows", "a modification past all time"),
-        (b"an expiry time above the maximum", "an expiry time past the last one"),
+        (b"\x08\x01k\x01\x01\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01\0", "an overflowing modification time"),
+        (b"\x04\x01k\x01\x01\xff\xff\xff\xff\xff\xff\x7f\0", "an expiry time above the maximum"),
         (b"\x03\x01k\x01\x01\0\0", "an empty media type"),
         (b"\x03\x01k\x01\x01\x01\xe9\0", "a non-ASCII media type"),
-        (b"a value above the size limit", "a value longer than any"),
+        (b"\0\x01k\x01\x01\xff\xff\xff\xff\x0f", "a value above the size limit"),
     ];
     for (bytes, case) in cases {
         assert!(Record::read(bytes).is_err(), "{case}");

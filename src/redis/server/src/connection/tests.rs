@@ -60,7 +60,7 @@ async fn client_that_reads_no_replies_is_disconnected() {
 async fn client_sending_one_byte_per_second_gets_reply() {
     let (_, addr, _stop) = start_listener().await;
     let mut client = TcpStream::connect(addr).await.unwrap();
-    let request = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$12\r\nslow and sure\r\n";
+    let request = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$13\r\nslow and sure\r\n";
     let started_at = Instant::now();
     for byte in request {
         client.write_all(&[*byte]).await.unwrap();
