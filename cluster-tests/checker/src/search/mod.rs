@@ -80,8 +80,6 @@ struct Cursor {
     unknown: bool,
     /// A node index in the known list, or a call number in the unknown list.
     at: usize,
-    /// The earliest return among the operations not yet linearized, in ns. Later calls cannot be next.
-    until_ns: u64,
 }
 
 /// A linearized operation, with what is needed to undo it.
@@ -166,12 +164,12 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn first(&self) -> Cursor {
-        Cursor { unknown: false, at: self.known.list.next(HEAD), until_ns: 0 }
+        Cursor { unknown: false, at: self.known.list.next(HEAD) }
     }
 
-    fn next(&self, Cursor { unknown, at, until_ns }: Cursor) -> Cursor {
+    fn next(&self, Cursor { unknown, at }: Cursor) -> Cursor {
         let at = if unknown { at - 1 } else { self.known.list.next(at) };
-        Cursor { unknown, at, until_ns }
+        Cursor { unknown, at }
     }
 
     /// The first call at or after the cursor that can be linearized next.
@@ -181,8 +179,7 @@ impl<'a, M: Model> Search<'a, M> {
             if node.is_call {
                 return Some(cursor);
             }
-            cursor =
-                Cursor { unknown: true, at: self.unknown.called_until(node.at_ns), until_ns: node.at_ns };
+            cursor = Cursor { unknown: true, at: self.unknown.called_until(node.at_ns) };
         }
         while cursor.at > 0 && self.is_placed[self.unknown.interval(cursor.at)] {
             cursor.at -= 1;
