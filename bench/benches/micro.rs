@@ -42,6 +42,7 @@ fn set(number: u64) -> Command {
     })
 }
 
+/// Returns a log entry that writes `count` scattered keys. Its two timestamps are an arbitrary 1 ms.
 fn packed(first: u64, count: u64) -> CommandBatch {
     let mut packer = BatchBuilder::new();
     for number in first..first + count {
@@ -126,6 +127,7 @@ mod ring {
         let table = SlotTable::default().balanced_among(&(1..=64).collect());
         let next = Cell::new(0_u16);
         bencher.bench_local(|| {
+            // 7919 is a prime, so this stride visits every slot in a scattered order.
             next.set(next.get().wrapping_add(7919));
             table.group_of(next.get() % quorate_primitives::slot::SLOTS)
         });

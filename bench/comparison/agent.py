@@ -115,8 +115,10 @@ class Agent:
             with suppress(OSError):
                 if os.getpgid(int(pid)) == self.processes[name].pid:
                     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+                    # These are cutime and cstime of proc_pid_stat(5), in clock ticks.
                     exited_children_s = sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
-                    # This is the clock of clock_getcpuclockid(3). Ticks are too coarse for an idle server.
+                    # The expression is the id of the process's CPU clock, as clock_getcpuclockid(3)
+                    # computes it. The ticks of /proc are too coarse for an idle server.
                     seconds += time.clock_gettime(~int(pid) << 3 | 2) + exited_children_s
         return seconds
 
@@ -171,6 +173,7 @@ def remove_cgroup(cgroup):
 
 
 def serve(agent):
+    """A request is an array of the name of a method of `Agent`, followed by its arguments."""
     for line in sys.stdin.buffer:
         method, *arguments = json.loads(line)
         try:

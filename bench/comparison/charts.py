@@ -1,4 +1,8 @@
-"""Draws the README's charts as SVG. A chart has a column for each system and a row of bars for each result."""
+"""Draws the README's charts as SVG. A chart has a column for each system and a row of bars for each result.
+
+The results come from the record of a benchmark run (see record.py). A profile is the disk and network under which they
+were measured: `local` is the machine as it is, and `emulated` adds the delays of a cloud.
+"""
 
 from dataclasses import replace
 from html import escape
@@ -9,8 +13,9 @@ from .failover import HTTP_SUFFIX, WRITES_PER_SECOND
 from .systems import FSYNC, NO_PERSISTENCE
 from .workloads import CONNECTIONS
 
-# The chart adds the workload that is worst for Quorate.
+# The chart of throughput shows these workloads, and also the one that is worst for Quorate.
 CHART_WORKLOADS = ("set", "get", "http", "zipf-set-pipeline")
+# All sizes are in pixels. VALUE_WIDTH is the space for the text to the right of a bar.
 WIDTH, MARGIN, LABEL_WIDTH, ROW_HEIGHT, BAR_HEIGHT, VALUE_WIDTH = 1000, 16, 275, 24, 14, 64
 # The width for a throughput, followed by its multiple of that of the smallest cluster.
 SCALING_VALUE_WIDTH = 92
@@ -155,6 +160,7 @@ def thousands(value):
 def throughput_rows(record):
     """Returns the rows of `CHART_WORKLOADS`, and the row in which Quorate is furthest behind Valkey without a disk."""
     measured = tables.RATES.measured_rows(record)
+    # For each row, Quorate's lowest rate as a fraction of the rate of Valkey without a disk.
     shares = {}
     for row in measured:
         ceiling = record.values(NO_PERSISTENCE, row)

@@ -1,5 +1,6 @@
 // The load of the failover measurements, which is the same for every client: writes of unique keys at a fixed rate.
 // SIGUSR2 announces the fault. After SIGTERM, the load waits for the writes in flight, and prints its results as JSON.
+// A pause is the time between two consecutive acknowledgements. Only pauses that end after SIGUSR2 count.
 class FailoverLoad {
   /** The number of writes that have been started. */
   sent = 0;

@@ -12,6 +12,8 @@ import time
 from .machines import wait_until
 from .systems import MASTER_NAME
 
+# The title of each fault in the tables. "partition" cuts the primary off from the other servers, and
+# "isolate" from the client too.
 FAULTS = {
     "kill": "Killed",
     "pause": "Paused",
@@ -27,6 +29,8 @@ SIGNALS = {"kill": "SIGKILL", "pause": "SIGSTOP", "stop": "SIGTERM"}
 WRITES_PER_SECOND = 500
 # A Quorate node that has just started does not vote for one lease duration, which would prolong the failover.
 BEFORE_FAULT_S = 0.6
+# How long the load continues after the first write to a new primary, and then after the fault has been
+# undone.
 AFTER_FAILOVER_S, AFTER_HEALING_S = 0.5, 1
 KEYS_PER_MGET = 1000
 
@@ -47,6 +51,7 @@ def measure(machines, system, fault, client_name):
     # A slow response makes the HTTP client leave its node for a while, and the fault would then miss the client.
     wait_until("a write to the primary", lambda: acknowledging_hosts(client)[-1] == system.hosts[victim], [client])
 
+    # SIGUSR2 announces the fault, so that the client forgets its earlier pauses.
     client.call("signal", "SIGUSR2")
     inject(machines, system, victim, fault)
     wait_until("a write to a new primary", lambda: acknowledging_hosts(client)[-1] != system.hosts[victim], [client])
@@ -54,6 +59,7 @@ def measure(machines, system, fault, client_name):
     heal(machines, system, victim, fault)
     time.sleep(AFTER_HEALING_S)
 
+    # SIGTERM makes the client print its results, as a last line of JSON.
     client.call("signal", "SIGTERM")
     metrics = json.loads(client.finish(15).splitlines()[-1])
     acknowledged = metrics.pop("acknowledged")
@@ -76,6 +82,7 @@ def start_http_client(machines, system, victim):
 
 
 def acknowledging_hosts(client):
+    """Returns the servers that have acknowledged the client's writes, in order. The client prints each change."""
     return client.call("output").splitlines()
 
 

@@ -1,5 +1,7 @@
-// Runs the load of the failover measurements with the HTTP client of Quorate's Node.js package. It also reports the
-// longest wait of one write, and the share of the writes before the fault that needed more than one attempt.
+// Runs the load of the failover measurements with the HTTP client of Quorate's Node.js package. It also
+// reports the longest wait of one write since the fault, and the percentage of the writes before the fault
+// that were hedged. A hedge is a further attempt that the client sends while the earlier ones are silent.
+// Here, every write with more than one attempt counts as hedged.
 const { subscribe } = require("node:diagnostics_channel");
 const { Client } = require("quorate");
 const { FailoverLoad } = require("./failover-load.js");
@@ -9,6 +11,7 @@ const [rate, ...endpoints] = process.argv.slice(2);
 const client = new Client({ endpoints, timeoutMs: 1000 });
 const load = new FailoverLoad();
 
+// Each write has its own key, so a path that is requested twice means a second attempt.
 const attemptedKeys = new Set();
 const hedgedKeys = new Set();
 let hedgedPercent;
@@ -24,6 +27,7 @@ subscribe("http.client.response.finish", ({ request, response }) => {
   if (request.method === "PUT" && response.statusCode < 300) load.acknowledgedBy(request.host);
 });
 
+// failover.py sends SIGUSR2 just before it injects the fault.
 process.on("SIGUSR2", () => {
   hedgedPercent = (100 * hedgedKeys.size) / attemptedKeys.size;
   longestWaitMs = 0;

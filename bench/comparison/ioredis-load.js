@@ -14,7 +14,7 @@ const value = "x".repeat(valueBytes);
 let completed = 0;
 
 function request() {
-  // The keys were written in this format.
+  // quorate-bench has already written the keys, as zero-padded numbers of 16 digits.
   const key = String(Math.floor(Math.random() * keys)).padStart(16, "0");
   return Math.random() * 100 < writePercent ? redis.set(key, value) : redis.get(key);
 }

@@ -22,6 +22,8 @@ SOURCE = Path(__file__).parent
 CLEANUP_TIMEOUT_S = 60
 # This allows for a second election among Valkey's Sentinels.
 WAIT_TIMEOUT_S = 40
+# A profile is the disk and network under which a benchmark runs. "local" uses the machine as it is.
+# "emulated" resembles a cloud: it delays the servers' syncs, and delays all packets through relay.py.
 PROFILES = ("local", "emulated")
 EMULATED_SYNC_S = 0.001
 # Jumbo frames, as in the networks of cloud providers.
@@ -105,12 +107,13 @@ class Machines:
     def __init__(self, machines, separate):
         self.all = machines
         *self.servers, self.client = machines
-        # Namespaces share one machine.
+        # The physically distinct machines. Namespaces share one machine.
         self.distinct = machines if separate else [self.client]
 
     def slow_down_syncs(self):
         """Delays the syncs of servers, so that they take EMULATED_SYNC_S, including the real disk's time."""
         first = self.servers[0]
+        # Measure with the smallest delay first, so that the overhead of strace counts as part of a sync.
         first.server_prefix = with_delayed_syncs(1)
         delay_us = max(1, round((EMULATED_SYNC_S - first.sync_seconds()) * 1e6))
         for machine in self.servers:
@@ -243,6 +246,7 @@ def wait_until(description, condition, processes):
     deadline, reason = time.monotonic() + WAIT_TIMEOUT_S, ""
     while time.monotonic() < deadline:
         for process in processes:
+            # This call raises a Failure if the process has failed.
             process.call("output")
         try:
             if result := condition():

@@ -15,6 +15,7 @@ IDLE_CORES_MAX = 0.12
 def measure(machines, clients, system, workloads):
     """Starts the system, and yields the name and the metrics of each workload that it supports."""
     system.start()
+    # The CACHE workloads write new keys. All others need the keys to exist.
     if set(workloads) - CACHE.keys():
         clients.fill(system)
     detector = PauseDetector(machines)
@@ -33,6 +34,8 @@ def measure_workload(clients, system, workload, detector, cpu_limit=nullcontext)
     counted_before = system.counters()
     with cpu_limit():
         started, cpu_before_s = time.monotonic(), system.cpu_seconds()
+        # The detector reports the fraction of the time in which a machine stood still, as under a busy
+        # hypervisor.
         paused_share = detector.begin()
         metrics = workload.run(clients, system)
         cpu_s = system.cpu_seconds() - cpu_before_s

@@ -12,6 +12,7 @@ import tempfile
 import time
 from statistics import median
 
+# A pause is a wake-up from a sleep of SLEEP_S that comes at least PAUSE_S_MIN late.
 SLEEP_S, PAUSE_S_MIN = 0.002, 0.002
 SAMPLES = 200
 # Nothing listens on the port of the discard service.

@@ -84,6 +84,7 @@ def versions(machines, configurations, clients, with_etcd):
             found["Valkey"] = re.search(r"v=(\S+)", machine.run("valkey-server", "--version"))[1]
             if with_etcd:
                 found["etcd"] = re.search(r"Version: (\S+)", machine.run("etcd", "--version"))[1]
+        # "generator" stands for quorate-bench.
         if "generator" in clients:
             machines.client.run("quorate-bench", "--version")
         if clients & {"ioredis", "http"}:

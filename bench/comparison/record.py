@@ -1,7 +1,8 @@
 """The record of one run of bench/compare: a JSON file, from which the tables and charts are made.
 
 Its header says how the run was made. Each sample is one measurement of one workload on one system, and has either
-metrics or a failure.
+metrics or a failure. It also names its profile, which is the disk and network under which it was measured: `local` is
+the machine as it is, and `emulated` adds the delays of a cloud.
 """
 
 import json

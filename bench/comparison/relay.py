@@ -17,8 +17,10 @@ from contextlib import suppress
 
 # A packet takes between one and two ticks. A round trip takes up to four, because a reply just misses a tick.
 TICK_S = 0.000_18
+# The ioctl and the flags of linux/if_tun.h that create a device for bare IP packets.
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 PACKET_BYTES_MAX = 65_535
+# The bytes of the destination address in an IPv4 header.
 DESTINATION = slice(16, 20)
 
 

@@ -14,7 +14,8 @@ from .pauses import PauseDetector
 from .workloads import CONNECTIONS, FILL_KEYS_PER_SECOND_MIN, KEY, OVERRUN_S_MAX, VALUE_BYTES, Workload
 
 NODES = (3, 5, 6, 9)
-# The rest of a shared machine is for the clients and the kernel.
+# The fraction of a shared machine's CPU time that the servers get in total. The rest is for the clients and
+# the kernel.
 SERVERS_SHARE = 2 / 3
 # With more than this share of a core for each server, the single thread of a client would decide the result.
 CPU_PERCENT_MAX = 25
@@ -22,11 +23,13 @@ CPU_PERCENT_MAX = 25
 CPU_PERIOD_US = 10_000
 # Linux accepts no quota below 1 ms.
 CPU_PERCENT_MIN = 100 * 1000 // CPU_PERIOD_US
+# The TTL of the keys that are written during a measurement.
 TTL_MS = 500
 # Limited servers are slow to accept their connections, and the first keys must have begun to expire.
 WARMUP_S = 1
 # So many that a key expires before it is written again, whatever the throughput.
 WRITTEN_KEYS = 100_000_000
+# How long the CPU time of the idle cluster is measured.
 IDLE_S = 2
 # The workload of the Go client, which has keys of its own.
 DISCOVERY = "discovery"
@@ -79,6 +82,8 @@ def set_by_slot(clients, system):
     host, port = system.endpoints(system.cluster_protocol)[0].split(":")
     options = ["--cluster", "-h", host, "-p", port, "-r", WRITTEN_KEYS, "-d", VALUE_BYTES]
     options += ["-c", CONNECTIONS * len(system.hosts), "--warmup", WARMUP_S]
+    # In cluster mode, valkey-benchmark replaces {tag} with a hash tag whose slot belongs to the
+    # connection's node.
     row = clients.benchmark(options, ["SET", "{tag}" + KEY, "__data__", "PX", TTL_MS])
     return metrics(clients, float(row["rps"]), float(row["p50_latency_ms"]), float(row["p99_latency_ms"]))
 

@@ -38,6 +38,7 @@ class Configuration:
 class System:
     # The protocols of quorate-bench for the ordinary workloads, for the one over HTTP, and for routing by slot.
     protocol, http_protocol, cluster_protocol = "resp", None, None
+    # Whether clients follow their writes with WAITAOF, and whether only the latency is measured.
     waitaof = latency_only = False
     # Whether Quorate's own clients can discover the nodes.
     has_discovery = False
@@ -111,6 +112,8 @@ class System:
 def sum_of_groups(metrics, name):
     """Sums over Quorate's groups the value of the replica that is furthest ahead."""
     series = re.findall(rf"^{name}(\{{.*\}}) (\S+)$", metrics, re.MULTILINE)
+    # A group has the same labels on every node. After sorting, `dict` keeps the last and thus largest value
+    # of each.
     return sum(dict(sorted((labels, float(value)) for labels, value in series)).values())
 
 
@@ -118,6 +121,7 @@ class Quorate(System):
     http_protocol, cluster_protocol = "http", "resp-cluster"
     has_discovery = True
     HTTP_PORT, PEER_PORT, RESP_PORT, CLUSTER_PORT = 17071, 17171, 17271, 17371
+    # Quorate's nodes serve the Sentinel commands themselves, on their ordinary RESP port.
     sentinel_port = RESP_PORT
 
     def __init__(self, machines, configuration):
@@ -163,6 +167,7 @@ class Quorate(System):
 
     def counters(self):
         text = self.metrics()
+        # Frames are the messages between nodes, and entries are those of the Raft logs.
         return {
             "frames": sum(map(float, re.findall(r"^quorate_peer_frames_out_total (\S+)$", text, re.MULTILINE))),
             "entries": sum_of_groups(text, "quorate_group_applied_index"),
@@ -183,7 +188,9 @@ class Quorate(System):
         nodes = [group["leader"] for group in self.groups()]
         if not nodes or None in nodes:
             return None
+        # Node ids count from 1, and server numbers from 0.
         leaders = [node - 1 for node in nodes]
+        # A single group has settled when the nodes also name its leader as the Sentinel primary.
         if len(leaders) == 1:
             return leaders if self.hosts[leaders[0]] == self.primary() else None
         counts = [leaders.count(server) for server in range(len(self.hosts))]
@@ -288,6 +295,7 @@ class ValkeyWithSentinel(Valkey):
             settings = [
                 f"bind {machine.address}",
                 f"port {self.sentinel_port}",
+                # The last number is the quorum: two of the three Sentinels must find the primary down.
                 f"sentinel monitor {MASTER_NAME} {self.hosts[0]} {self.port} 2",
                 f"sentinel down-after-milliseconds {MASTER_NAME} {self.down_after_s * 1000}",
                 f"sentinel failover-timeout {MASTER_NAME} {self.FAILOVER_TIMEOUT_MS}",
@@ -341,6 +349,7 @@ class ValkeyCluster(System):
             self.wait_until("a replica", lambda: self.query(server, "CLUSTER", "REPLICATE", primary))
 
     def ready(self, server):
+        # The fourth element of a replica's ROLE is the state of its link to the primary.
         replicates = server < self.shards or self.query(server, "ROLE")[3] == "connected"
         return replicates and "cluster_state:ok" in self.info(server, "CLUSTER", "INFO")
 

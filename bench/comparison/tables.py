@@ -1,6 +1,8 @@
 """Summarizes the record of a benchmark run (see record.py) as Markdown tables.
 
-A table has a column for each system, and a `Row` for each metric of a workload. charts.py draws the same rows.
+A table has a column for each system, and a `Row` for each metric of a workload. charts.py draws the same rows. The
+tables are repeated for each profile, which is the disk and network of the measurement: `local` is the machine as it is,
+and `emulated` adds the delays of a cloud.
 """
 
 from collections.abc import Callable
@@ -11,6 +13,8 @@ from . import pauses, scaling
 from .failover import FAULTS, WRITES_PER_SECOND
 from .workloads import CACHE, CONNECTIONS, THROUGHPUT
 
+# Marks a latency that was affected by pauses of the machine itself (see pauses.py). The table PAUSES is
+# unrelated: it shows how long a client received no acknowledgement during a failover.
 PAUSE_MARK = "†"
 
 
@@ -27,6 +31,7 @@ class Row:
 class Table:
     title: str
     rows: list
+    # The format specification of the numbers.
     style: str
     summarize: Callable = median
 
@@ -71,7 +76,8 @@ PAUSES = Table("Failover: longest pause in seconds", fault_rows("pause_s"), ".2f
 ERRORS = Table(f"Failover: failed writes, at {WRITES_PER_SECOND} writes per second", fault_rows("errors"), ",.0f")
 # A median would hide a loss that occurs in few trials.
 LOST = Table("Failover: acknowledged writes lost, in the worst trial", fault_rows("lost"), ",.0f", max)
-# Only the HTTP client reports these two.
+# Only the HTTP client reports these two. A write is hedged if the client sends a further attempt while the
+# earlier ones are silent.
 WAITS = Table("Failover: longest wait of one write in seconds, in the worst trial", fault_rows("wait_s"), ".2f", max)
 HEDGES = Table(
     "Failover: % of writes hedged before the fault, in the worst trial", fault_rows("hedged_percent"), ".2f", max

@@ -12,18 +12,21 @@ from .machines import Machine
 CONNECTIONS, VALUE_BYTES, PIPELINE = 64, 100, 16
 # valkey-benchmark substitutes 12 digits, which gives the same 16-byte keys as those of quorate-bench.
 KEY = "0000__rand_int__"
+# valkey-benchmark replaces __data__ with a value.
 MGET, MSET = ["MGET", *[KEY] * 10], ["MSET", *[KEY, "__data__"] * 10]
 # A rate limiter with a fixed window.
 LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
 SCRIPT = ["EVAL", LIMITER, 1, "rate__rand_int__"]
 # Keys are chosen from so many that almost every one is new. None expires during a run.
 NEW_KEYS, NEW_KEY = 1_000_000_000, ["SET", KEY, "__data__", "EX", 3600]
+# The memory limit in the workload full-cache.
 FULL_CACHE_BYTES = 32 << 20
 # A cache counts as full if it evicts this many keys for each new one.
 FULL_CACHE_EVICTED_MIN = 0.8
 # A client fails if it exceeds its duration by this much.
 OVERRUN_S_MAX = 15
 WARMUP_S = 0.25
+# The timeout for writing all keys assumes at least this rate.
 FILL_KEYS_PER_SECOND_MIN = 500
 # quorate-bench counts a miss as an error, and lists each distinct message once.
 MISS = "a key that was written is missing"
@@ -36,6 +39,7 @@ class Clients:
     machine: Machine
     keys: int
     duration_s: int
+    # The requests per second of the workload latency.
     rate: int
     warmup_s: float = WARMUP_S
 
@@ -99,6 +103,7 @@ class Clients:
     def valkey_benchmark(self, system, command):
         waitaof = system.waitaof and command is not MGET
         options = ["-h", system.leader_host(), "-p", system.port, "-r", self.keys, "-d", VALUE_BYTES]
+        # WAITAOF 1 1 0 waits without a timeout for the disks of the primary and of one replica.
         suffix = [";", "WAITAOF", 1, 1, 0] if waitaof else []
         row = self.benchmark([*options, "-c", CONNECTIONS], [*command, *suffix])
         # valkey-benchmark counts WAITAOF as a request.
@@ -111,6 +116,7 @@ class Clients:
         evicted_before = system.evicted_keys()
 
         if system.waitaof:
+            # The leading number repeats the SET, so that one WAITAOF follows a whole pipeline.
             row = self.benchmark(options, [PIPELINE, *NEW_KEY, ";", "WAITAOF", 1, 1, 0])
             # valkey-benchmark counts WAITAOF as a request.
             per_second = float(row["rps"]) * PIPELINE / (PIPELINE + 1)
@@ -136,6 +142,7 @@ class Clients:
             written_bytes += result["requests"] * VALUE_BYTES
 
     def ioredis(self, system):
+        # 50 is the percentage of writes.
         arguments = (system.leader_host(), system.port, self.duration_s, CONNECTIONS, 50, self.keys, VALUE_BYTES)
         process = self.machine.start("ioredis", "node", "../ioredis-load.js", *arguments)
         return json.loads(process.finish(self.duration_s + OVERRUN_S_MAX))

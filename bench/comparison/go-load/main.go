@@ -21,9 +21,11 @@ import (
 	"example.com/quorate"
 )
 
+// The fraction of calls that are writes.
 const writeShare = 0.1
 
-// This is the client's default. The client does not report its hedges, but only a slower call can have had one.
+// A hedge is a further attempt that the client sends when a call has had no response for this long, which
+// is the default. The client does not report its hedges, but only a slower call can have had one.
 const hedgeDelayMs = 300
 
 // The heap is small, so with Go's default of 100 the collector would take CPU time that the servers need.

@@ -23,6 +23,7 @@ const BODY_WRAPPER: [&[u8]; 2] = [b"{\"value\":\"", b"\"}"];
 #[derive(Debug, Clone)]
 pub(crate) struct HttpDriver {
     endpoints: Endpoints,
+    /// Maps a key's number to the bytes of the key and of its value. Values need no JSON escaping.
     shape: Shape,
     consistency: Consistency,
 }
@@ -73,6 +74,7 @@ impl Heads {
 
 impl Protocol for Http {
     fn encode(&self, request: Request, out: &mut Vec<u8>) {
+        // A scan never gets here: the load generator refuses scans for a driver that does not set `SCANS`.
         let (method, number, head, body) = match request {
             Request::Set(number) => (
                 &b"PUT"[..],

@@ -1,4 +1,6 @@
-//! One benchmark run: connect, warm up, measure, and collect the results.
+//! One benchmark run: connect, warm up, measure, and collect the results. An open loop schedules operations
+//! at a fixed rate. In a closed loop, a connection sends its next operations when the previous ones have
+//! finished.
 
 use std::panic::resume_unwind;
 use std::sync::Arc;

@@ -38,6 +38,8 @@ pub(crate) struct Counted {
 #[derive(Debug, Clone)]
 pub(crate) struct Recorder {
     window: Window,
+    /// Whether the load is an open loop, which schedules operations at a fixed rate. In a closed loop, a
+    /// connection sends its next operations when the previous ones have finished.
     open: bool,
     /// The measurements of each kind of operation, in the order of [`Kind::ALL`].
     pub(crate) kinds: Vec<Counted>,

@@ -12,7 +12,7 @@ use super::us;
 /// The measurements of one interval. A latency counts in the interval in which its reply arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub(crate) struct Sample {
-    /// End of the interval, seconds from the beginning of the window.
+    /// The end of the interval, in seconds since the end of the warm-up.
     pub(crate) at_s: f64,
     /// Successful operations per second.
     pub(crate) per_second: f64,
@@ -27,6 +27,7 @@ pub(crate) struct Sample {
 #[derive(Debug)]
 pub(crate) struct Sampler {
     start: Instant,
+    /// The end of the previous interval.
     last: Instant,
     interval: Duration,
     samples: Vec<Sample>,

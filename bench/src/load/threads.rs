@@ -1,4 +1,5 @@
-//! The load threads of a run, each with its own runtime, connections and recorder.
+//! The load threads of one benchmark run, each with its own runtime, connections and recorder of latencies.
+//! All threads connect first, and then start at once, so that connecting is not measured.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -25,6 +26,7 @@ const CONNECTING_MAX: usize = 128;
 /// The start signal that a thread receives once all threads are connected.
 #[derive(Debug)]
 struct Start {
+    /// The times of the warm-up and of the measurement.
     window: Window,
     recorder: Arc<Mutex<Recorder>>,
 }
@@ -32,8 +34,10 @@ struct Start {
 /// The threads of a run.
 #[derive(Debug)]
 pub(crate) struct LoadThreads {
+    /// Each thread returns the number of its scheduled operations that never started.
     threads: Vec<JoinHandle<anyhow::Result<u64>>>,
     starts: Vec<oneshot::Sender<Start>>,
+    /// Whether the load is an open loop, which schedules operations at a fixed rate regardless of replies.
     open: bool,
     /// Closed when all threads have ended.
     running: Receiver<()>,
@@ -113,10 +117,13 @@ fn share(total: u64, parts: u64, number: u64) -> u64 {
 /// One thread's share of the load.
 struct LoadThread<D> {
     driver: D,
+    /// The operation mix and the key distribution.
     choice: Arc<Workload>,
+    /// The numbers of this thread's connections.
     connections: Vec<u64>,
     pipeline: u64,
     seed: u64,
+    /// This thread's operations per second, or `None` to send as fast as the replies allow.
     rate: Option<u64>,
 }
 

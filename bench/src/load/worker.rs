@@ -21,11 +21,15 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 /// The task that drives one connection.
 pub(crate) struct Worker<D: Driver> {
     pub(crate) driver: D,
+    /// The number of the connection, which selects its endpoint.
     pub(crate) index: u64,
+    /// `None` after an error, until the next batch reconnects.
     pub(crate) connection: Option<D::Connection>,
+    /// Chooses each operation's kind and key.
     pub(crate) chooser: Chooser,
     /// The maximum number of operations in one batch.
     pub(crate) pipeline: u64,
+    /// Decides when operations start, and when the benchmark is over.
     pub(crate) arrivals: Arc<Arrivals>,
     /// The recorder that all connections of the thread share.
     pub(crate) recorder: Arc<Mutex<Recorder>>,

@@ -13,6 +13,7 @@ const FNV_PRIME: u64 = 0x0100_0000_01B3;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Zipf {
     items: u64,
+    /// `alpha` and `eta` are the constants of the paper's formula for the ranks from 2 on.
     alpha: f64,
     zeta: f64,
     eta: f64,

@@ -71,7 +71,7 @@ fn legend(lines: &[Line]) -> String {
     format!("<p class=\"legend\">{}</p>", lines.iter().enumerate().map(item).collect::<String>())
 }
 
-/// The value range of an axis.
+/// The value range of an axis. On a logarithmic scale, `low` and `high` are exponents of ten.
 #[derive(Debug, Clone, Copy)]
 struct Range {
     scale: Scale,

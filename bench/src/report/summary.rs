@@ -31,6 +31,8 @@ pub(crate) struct Report {
     pub(crate) written_s: u64,
     pub(crate) machine: Machine,
     pub(crate) load: Load,
+    /// One run for each requested rate, or a single one for a closed loop, which sends as fast as the
+    /// replies allow.
     pub(crate) runs: Vec<Run>,
 }
 
@@ -86,7 +88,9 @@ pub(crate) struct Run {
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Row {
     pub(crate) operation: String,
+    /// The number of recorded latencies.
     pub(crate) count: u64,
+    /// The successful operations per second whose replies arrived during the measurement.
     pub(crate) per_second: f64,
     #[serde(flatten)]
     pub(crate) latencies: Latencies,

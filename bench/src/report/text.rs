@@ -31,6 +31,8 @@ fn of_run(run: &Run) -> String {
         let numbers = [row.operation.clone(), row.count.to_string(), format!("{:.0}", row.per_second)];
         text += &line(cells(numbers, &row.latencies));
     }
+
+    // In an open loop (a fixed rate), this row shows how long operations waited for a free connection.
     if let Some(wait) = &run.wait {
         text += &line(cells(["wait".into(), String::new(), String::new()], wait));
     }

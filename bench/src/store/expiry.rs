@@ -22,7 +22,8 @@ use super::size::mib;
 use super::test_data::{FILL_BATCH, mix, packed, set, shuffled};
 use super::write_loop::{Driver, Samples};
 
-/// When the first key expires, in ms of group time after the map was filled.
+/// When the first key expires, in ms after the map was filled. The time is that of the group's clock, which
+/// advances only with log entries.
 const FIRST_DUE_MS: u64 = 2_000;
 /// The length of the burst in ms.
 const BURST_MS: u64 = 1_000;
@@ -59,7 +60,9 @@ struct Run {
     pending_max: u64,
     /// The time from the end of the burst until all expired keys were removed.
     drained: Duration,
+    /// The committed entries, for the replay.
     proposed: Vec<CommandBatch>,
+    /// The checksum of the replica's final state.
     digest: u64,
     bytes_per_key: f64,
 }

@@ -63,6 +63,7 @@ pub(crate) fn run(arguments: &MapArguments) -> anyhow::Result<Vec<Table>> {
 
 impl MapArguments {
     fn set(&self, n: u64) -> Command {
+        // One to two hours, so that no key expires.
         let expiry = if self.ttl { Expiry::AfterMs(3_600_000 + mix(n) % 3_600_000) } else { Expiry::Never };
         set(n, self.value_bytes, expiry)
     }
@@ -80,6 +81,7 @@ impl MapArguments {
         Ok(elapsed.as_nanos() as f64 / self.operations as f64)
     }
 
+    /// Applies the commands in entries of `batch` commands, and returns the CPU time per command in ns.
     fn change(
         &self,
         map: &mut TtlMap,

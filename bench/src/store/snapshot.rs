@@ -41,7 +41,9 @@ pub(crate) struct SnapshotArguments {
 
 /// The cost of one snapshot, apart from write latency.
 struct SnapshotCost {
+    /// How long the replica stood still while it took a copy-on-write view of its map.
     pause: Duration,
+    /// How long writing the snapshot took, including the pause.
     build: Duration,
     /// Memory usage at the start and at the peak, in bytes.
     memory: (u64, u64),
@@ -86,6 +88,9 @@ fn tables(arguments: &SnapshotArguments) -> (Table, Table) {
     let columns = ["rate", "when", "writes", "seconds"].into_iter().chain(QUANTILES).chain(["apply_max_us"]);
     let writes =
         Table::new(format!("writes around a snapshot, {keys} keys, {value_bytes} B values"), columns);
+
+    // `raw` is the size before compression, and `ratio` the compression ratio. `written` counts the keys
+    // and values that were written meanwhile, and `extra` is the peak growth of memory.
     let columns = [
         "rate",
         "pause_ms",

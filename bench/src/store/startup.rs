@@ -92,9 +92,12 @@ pub(crate) struct OneArguments {
 pub(crate) struct Phases {
     open_log: f64,
     open_snapshots: f64,
+    /// Loading the snapshots into the maps.
     load: f64,
+    /// Replaying the log entries that follow the snapshots.
     tail: f64,
     pub(crate) keys: u64,
+    /// The number of replayed log entries.
     pub(crate) entries: u64,
 }
 

@@ -21,14 +21,16 @@ const WRITER: &str = "wal";
 
 /// Measurements of the writer's syncs.
 pub(crate) struct Syncs {
-    /// The duration of each sync.
+    /// The duration of each sync, in µs.
     pub(crate) times: Histogram<u64>,
     /// Changes from one segment to the next.
     pub(crate) rotations: u64,
     /// The longest time from the end of a segment's last sync to the end of the next segment's first sync.
     /// In a closed loop, entries are waiting during all of this time.
     pub(crate) rotation_max: Duration,
+    /// The number of the file that was synced last, and when that sync ended.
     last: Option<(u64, Instant)>,
+    /// The writer thread, once it has been recognized by its name.
     writer: Option<ThreadId>,
 }
 
@@ -37,6 +39,7 @@ pub(crate) struct Syncs {
 pub(crate) struct TimedDisk {
     disk: Arc<FsDisk>,
     syncs: Arc<Mutex<Syncs>>,
+    /// The number of files that have been opened, from which each file gets its number.
     files: Arc<Mutex<u64>>,
 }
 

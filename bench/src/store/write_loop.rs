@@ -14,7 +14,8 @@ use super::latency::{histogram, record};
 use super::replica::Replica;
 use crate::schedule::Schedule;
 
-/// The longest that a leader leaves group time unchanged while any key has an expiry time.
+/// The longest that a leader leaves group time unchanged while any key has an expiry time. Group time is
+/// the group's clock, which advances only with log entries and decides when keys expire.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The driver's longest sleep, so that it notices promptly when a phase ends.
 const SLEEP_MAX: Duration = Duration::from_millis(1);
@@ -29,7 +30,7 @@ pub(crate) struct Driver<F> {
     last_entry: Instant,
 }
 
-/// The latencies measured while driving.
+/// The latencies measured while driving, in µs.
 pub(crate) struct Samples {
     /// From when a write was due to when it was applied.
     pub(crate) writes: Histogram<u64>,

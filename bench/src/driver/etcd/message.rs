@@ -46,6 +46,8 @@ pub(super) fn range_count(message: &[u8]) -> anyhow::Result<u64> {
     let mut count = 0;
     while !rest.is_empty() {
         let tag = take_varint(&mut rest)?;
+
+        // The lowest three bits of a tag are the wire type, and the others are the field number.
         match tag & 7 {
             VARINT => {
                 let value = take_varint(&mut rest)?;

@@ -32,6 +32,7 @@ const RESPONSE_BYTES_MAX: usize = 128 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdDriver {
     endpoints: Endpoints,
+    /// Maps a key's number to the bytes of the key and of its value.
     shape: Shape,
     /// Whether reads are served locally by the contacted node (etcd's serializable reads).
     serializable: bool,

@@ -47,6 +47,7 @@ impl Driver for RespDriver {
 /// The codec, and the connection setup.
 #[derive(Debug, Clone)]
 pub(crate) struct Resp {
+    /// Maps a key's number to the bytes of the key and of its value.
     pub(crate) shape: Shape,
     /// The read consistency level to set on each connection. Only Quorate supports this.
     pub(crate) consistency: Option<Consistency>,
@@ -87,6 +88,7 @@ pub(crate) async fn call(stream: &mut TcpStream, args: &[&[u8]]) -> anyhow::Resu
 
 impl Protocol for Resp {
     fn encode(&self, request: Request, out: &mut Vec<u8>) {
+        // A scan never gets here: the load generator refuses scans for a driver that does not set `SCANS`.
         let (head, number, value) = match request {
             Request::Set(number) => (&b"*3\r\n$3\r\nSET\r\n"[..], number, Some(self.shape.value(number))),
             Request::Get(number) | Request::Scan(number, _) => (&b"*2\r\n$3\r\nGET\r\n"[..], number, None),
@@ -140,8 +142,12 @@ fn decode_fast(input: &[u8]) -> Option<(Reply, usize)> {
         return Some((Reply::Done, 5));
     }
     let digits = input.strip_prefix(b"$")?;
+
+    // A length of up to ten digits and its CRLF fit into 12 bytes.
     let line = find(&digits[..digits.len().min(12)], b"\r\n")?;
     let length: usize = std::str::from_utf8(&digits[..line]).ok()?.parse().ok()?;
+
+    // The 3 bytes are the `$` and the CRLF after the length.
     let end = line + 3 + length;
     (input.get(end..end + 2)? == b"\r\n").then_some((Reply::Done, end + 2))
 }

@@ -9,7 +9,8 @@ use quorate_test_resp::Value;
 pub(crate) struct Slots {
     /// The `host:port` of each known node.
     nodes: Vec<String>,
-    /// The node of each slot, or `usize::MAX` if it is unassigned.
+    /// The node of each slot, as an index into `nodes`. While `read` parses a reply, `usize::MAX` marks a
+    /// slot without a node.
     owners: Vec<usize>,
 }
 

@@ -121,6 +121,9 @@ impl Dataset {
         let is_heavy = matches!(complexity, Complexity::Linear | Complexity::LinearLog);
         let mut executor = self.executor.fork();
         let mut times = Vec::new();
+
+        // `index` replaces `{i}` in the case. It starts at a quarter of the size, away from the ends of the
+        // data.
         for index in (self.size / 4..).take(runs) {
             let mut reply = Value::Null;
             let mut time = Duration::ZERO;

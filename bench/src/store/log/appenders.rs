@@ -17,7 +17,7 @@ use crate::schedule::Schedule;
 use crate::store::latency::{histogram, record};
 use crate::store::test_data;
 
-/// The number of entries that a group retains when it purges.
+/// The number of entries that a group retains when it purges, which deletes the start of its log.
 const RETAINED_ENTRIES: u64 = 10_000;
 /// Entries appended between two purges of a group.
 const PURGE_EVERY: u64 = 1_000;
@@ -36,9 +36,12 @@ struct Shared {
     log: SharedLog,
     groups: Vec<Group>,
     payload: bytes::Bytes,
+    /// Set when the duration has passed. It stops the appenders if there is no `--rate`.
     over: AtomicBool,
-    /// In an open loop: the schedule, and one permit for each released operation.
+    /// With `--rate` (an open loop): the schedule, and one permit for each append that has become due.
     due: Option<(Schedule, Semaphore)>,
+    /// The number of permits that appenders have taken, which is also the number of the next scheduled
+    /// append.
     taken: AtomicU64,
 }
 
@@ -52,6 +55,8 @@ pub(super) async fn append(
     next_index: Option<MutexGuard<'_, u64>>,
 ) -> anyhow::Result<oneshot::Receiver<std::io::Result<()>>> {
     let (done, durable) = oneshot::channel();
+
+    // No Raft group reads these entries, so the term, the node and the kind are arbitrary.
     let entry = LogEntry { id: EntryId { term: 1, node: 1, index }, kind: 1, payload };
     // The receiver is gone only if an appender has failed, which reports its own error.
     let callback = Box::new(move |result| drop(done.send(result)));

@@ -89,6 +89,8 @@ struct DiskUsage<'a> {
 
 impl<'a> DiskUsage<'a> {
     fn new(log: &'a SharedLog, dir: &'a Path, title: String) -> Self {
+        // Live bytes are those of entries that are not purged. Moved bytes are those that compaction copied
+        // to free old segments.
         let columns = ["second", "segments", "disk_mib", "live_mib", "moved_mib", "written_mib"];
         let table = Table::new(title, columns);
         Self { log, dir, before: log.stats(), start: Instant::now(), sample_count: 0, table }
@@ -139,6 +141,8 @@ fn summary(
         cells.extend(rest);
         table.row(cells);
     };
+
+    // The average number of operations that the log's writer handled in one batch.
     let per_batch =
         (after.operations - before.operations) as f64 / (after.batches - before.batches).max(1) as f64;
     let rotation_ms = syncs.rotation_max.as_secs_f64() * 1000.0;
