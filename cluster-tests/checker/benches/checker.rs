@@ -16,7 +16,7 @@ use quorate_checker::{check, check_linearizable};
 
 /// The number of keys, as in the histories that `quorate-check --generate` writes.
 const KEYS: u64 = 100;
-/// The fraction of writes with an unknown outcome, in the cases that have any.
+/// The fraction of operations with an unknown outcome, in the cases that have any. All of them are writes.
 const UNKNOWN: f64 = 0.05;
 /// The number of operations, the number of clients, and whether some writes have an unknown outcome.
 const CASES: [Case; 12] = [
@@ -110,6 +110,7 @@ fn transactions(bencher: Bencher<'_, '_>, transactions: usize) {
 
 /// Converts an operation on a list to one on the set of its elements.
 fn as_set(mut operation: Operation) -> Operation {
+    // The generator ends each appended element with `;`, and the model of a set expects `SEPARATOR`.
     if let Input::Append { value } = &mut operation.input {
         *value = value.replace(';', &SEPARATOR.to_string());
     }

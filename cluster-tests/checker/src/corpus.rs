@@ -70,6 +70,7 @@ fn register(model: &str) -> anyhow::Result<Register> {
     }
 }
 
+/// One operation, as a line of JSON in a public history.
 #[derive(Debug, Deserialize)]
 struct Line {
     client: i64,
@@ -101,6 +102,7 @@ impl Line {
     fn into_operation(self) -> anyhow::Result<Operation> {
         let output = if self.outcome == Outcome::Ok { Some(self.output()?) } else { None };
         Ok(Operation {
+            // The client that writes the initial values has the number -1.
             client: u64::try_from(self.client + 1)?,
             process: u64::try_from(self.client + 1)?,
             node: 0,

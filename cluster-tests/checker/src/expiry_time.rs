@@ -76,6 +76,8 @@ impl ExpiryTime {
         match (when, previous) {
             (EffectTime::At(at), _) => Self::exact(at.saturating_add(ttl)),
             (EffectTime::UpTo(_) | EffectTime::Any, Self::Within { high: Some(high), .. }) => {
+                // A key has expired at its expiry time, so the write took effect at `high - 1` at the
+                // latest.
                 Self::Within { low, high: Some((high - 1).saturating_add(ttl)), ttl: Some(ttl) }
             }
             (EffectTime::UpTo(_) | EffectTime::Any, _) => Self::Within { low, high: None, ttl: Some(ttl) },
@@ -110,6 +112,7 @@ impl ExpiryTime {
 
     /// Narrows the range given that the key existed at `when`. `None` if that is impossible.
     pub(crate) fn not_passed(self, when: EffectTime, now: u64) -> Option<Self> {
+        // A key has expired at its expiry time, so a key that exists expires at least 1 ms later.
         let least = when.latest().unwrap_or(now).saturating_add(1);
         match self {
             Self::Never => Some(self),

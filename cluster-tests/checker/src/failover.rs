@@ -59,7 +59,7 @@ pub struct Impairment {
     pub to_ns: u64,
 }
 
-/// A read, or a write to a `sync` namespace.
+/// A read, or a write to a `sync` namespace, in which writes are acknowledged only when they are on disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientRequest {
     /// Whether it is a write.
@@ -119,7 +119,7 @@ pub struct Timeline {
     pub nodes: BTreeSet<u64>,
     /// The effects of all faults.
     pub impairments: Vec<Impairment>,
-    /// When a data group changed its leader, in ns.
+    /// When a data group (any group that stores clients' keys) changed its leader, in ns.
     pub leader_changes: Vec<u64>,
     /// How long a write may take after a node has failed, in ns.
     pub failover_ns: u64,

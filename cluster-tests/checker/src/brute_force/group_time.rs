@@ -21,13 +21,20 @@ const TIME_MS_MAX: u64 = 24;
 /// The parameters from which one operation is generated.
 #[derive(Debug, Clone)]
 struct Draft {
+    /// The real time of the call, in arbitrary units.
     call: u64,
+    /// The real time from the call to the return.
     took: u64,
+    /// The real time at which the operation takes effect, which decides the order of execution.
     effect: u64,
     input: Input,
+    /// Whether the client learns the outcome.
     known: bool,
+    /// Whether the response has the group time and the key's expiry.
     reports_time: bool,
+    /// By how many ms group time advances before the operation.
     time_step: u64,
+    /// Selects a case of `falsify`. A value above 7 leaves the result correct.
     falsified: u8,
 }
 
@@ -111,6 +118,8 @@ fn falsify(op: &mut Operation, how: u8) {
 
 /// Whether the remaining operations can be linearized from this state. Tries every order and every time.
 fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], store: &Store, now_ms: u64) -> bool {
+    // An operation can be next only if no remaining one returned before its call. Operations without a
+    // return have an unknown outcome, and need not take effect at all.
     let returns = |i: &usize| intervals[*i].return_ns;
     let Some(first_return) = left.iter().filter_map(returns).min() else { return true };
     left.iter().filter(|i| intervals[**i].call_ns <= first_return).any(|&next| {
@@ -126,6 +135,9 @@ fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], store: &Stor
 fn takes_effect(store: &mut Store, op: &Operation, at_ms: u64) -> bool {
     let reported = op.time_ms.filter(|_| op.outcome == Outcome::Ok);
     let is_read = matches!(op.input, Input::Get(_));
+
+    // A write reports the time of its log entry. A read reports the leader's clock, which may be ahead of
+    // group time.
     let in_time = reported.is_none_or(|reported| if is_read { at_ms <= reported } else { at_ms == reported });
     if !in_time {
         return false;

@@ -20,6 +20,8 @@ const LOW_STEP_LIMITS: [u64; 3] = [20, 300, 3000];
 
 /// Whether the remaining operations can be linearized from `state`. Tries every order, without memoisation.
 fn any_order(intervals: &[Interval<'_, Operation>], left: &[usize], state: &State) -> bool {
+    // An operation can be next only if no remaining one returned before its call. Operations without a
+    // return have an unknown outcome, and need not take effect at all.
     let returns = |i: &usize| intervals[*i].return_ns;
     let Some(first_return) = left.iter().filter_map(returns).min() else { return true };
     left.iter().filter(|i| intervals[**i].call_ns <= first_return).any(|&next| {
@@ -73,6 +75,7 @@ fn random_operation(random: &mut StdRng) -> Operation {
 
 #[test]
 fn search_agrees_with_brute_force() {
+    // The numbers of invalid and of valid histories.
     let mut verdicts = [0, 0];
     for seed in 0..HISTORIES {
         let mut random = StdRng::seed_from_u64(seed);

@@ -9,6 +9,7 @@
 //! - incr, append: `:add n`, `:append v`.
 //! - compare-and-set by version, on absence, on presence: `:cas-version [version new]`, `:create v`,
 //!   `:replace v`.
+//! - compare-and-set on absence ever since a version: `:create-since [version new]`.
 //! - delete, touch, persist: `:delete`, `:touch ms`, `:persist`.
 //!
 //! In a multi-key history, values are `[key value]`, as `jepsen.independent` produces them. Data that

@@ -25,7 +25,7 @@ pub(super) fn history(forms: Vec<Value>, subject: Subject) -> anyhow::Result<Vec
     HistoryReader { subject, keyed: is_keyed(&maps) }.pair(&maps)
 }
 
-/// Whether a map is an operation of a client, and not of the nemesis.
+/// Whether a map is an operation of a client, and not of the nemesis, which is Jepsen's injector of faults.
 fn is_clients(map: &Value) -> bool {
     map.get("process").as_u64().is_some()
 }
@@ -46,6 +46,7 @@ fn is_keyed(maps: &[Value]) -> bool {
 
 struct HistoryReader {
     subject: Subject,
+    /// Whether each `:value` is `[key value]`, as in a history of several keys.
     keyed: bool,
 }
 
@@ -140,6 +141,9 @@ impl HistoryReader {
 
     fn complete(&self, op: &mut Operation, map: &Value, return_ns: u64) -> anyhow::Result<()> {
         op.return_ns = return_ns;
+
+        // These keys are Quorate's own, all in ms: the replicated clock of the key's group, the staleness
+        // bound of a local read, and the remaining TTL (or `:never`).
         op.time_ms = map.get("group-time").as_u64();
         op.age_ms = map.get("age").as_u64();
         op.expires = match map.get("expires") {

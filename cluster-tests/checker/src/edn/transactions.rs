@@ -122,8 +122,8 @@ fn maps(text: &str) -> anyhow::Result<Vec<Value>> {
     Ok(maps.collect())
 }
 
-/// Returns the process of an operation, or `None` for the nemesis. A history without processes has one
-/// client.
+/// Returns the process of an operation, or `None` for the nemesis, which is Jepsen's injector of faults. A
+/// history without processes has one client.
 fn client(map: &Value) -> Option<u64> {
     match map.get("process") {
         Value::Nil => Some(0),
@@ -131,7 +131,8 @@ fn client(map: &Value) -> Option<u64> {
     }
 }
 
-/// Returns the operations of a transaction. Reads without a result are omitted.
+/// Returns the operations of a transaction. Reads without a result are omitted. A register is treated as a
+/// list: a write becomes an append.
 fn operations(value: &Value, outcome: Outcome) -> anyhow::Result<Vec<MicroOp>> {
     let Value::List(operations) = value else { bail!("the value is not a transaction") };
     let operation = |operation: &Value| {

@@ -265,6 +265,7 @@ fn atom(token: &str) -> Value {
         "nil" => Value::Nil,
         "true" => Value::Bool(true),
         "false" => Value::Bool(false),
+        // The suffix `N` marks an integer of arbitrary precision.
         _ => match (token.strip_prefix(':'), token.trim_end_matches('N').parse()) {
             (Some(name), _) => Value::keyword(name),
             (None, Ok(number)) => Value::Int(number),

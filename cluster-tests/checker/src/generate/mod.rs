@@ -21,7 +21,7 @@ pub struct HistoryOptions {
     pub keys: u64,
     /// Number of clients. Each has one operation in flight at a time.
     pub clients: usize,
-    /// The fraction of writes whose outcome is unknown.
+    /// The fraction of all operations whose outcome is unknown. Each of them is a write.
     pub unknown: f64,
     /// The operation mix.
     pub mix: Mix,
@@ -50,7 +50,7 @@ const LATENCY_US_MAX: u64 = 2000;
 const PAUSE_US_MAX: u64 = 500;
 /// Maximum TTL, in ms.
 const TTL_MS_MAX: u64 = 40;
-/// Group time when a history begins, ms.
+/// The group time when a history begins, in ms. Group time is the replicated clock by which keys expire.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
 /// An operation that takes effect at `at_ns`, or never.

@@ -83,7 +83,11 @@ fn check_with_model<M>(
 where
     M: Model<Op = Operation> + Sync,
 {
+    // `NONE` sets no bound on how far expiry may deviate from real time.
     let tolerances = if arguments.clocks { Tolerances::DOCUMENTED } else { Tolerances::NONE };
+
+    // An EDN history of a register gets all of Quorate's checks too. Other EDN histories are only checked
+    // for linearizability.
     let is_quorate_history = !is_edn(file) || arguments.model == Subject::Register;
     let started = Instant::now();
     let verdict = if is_quorate_history {
@@ -120,6 +124,8 @@ fn drawings<M: Model<Op = Operation>>(
     }
     let minimise = |violation: &&Violation| {
         let operations = minimal(model, history, violation, tolerances);
+
+        // Where the search for a linearization fails.
         let stuck = explain(model, &operations);
         Drawing { violation: (*violation).clone(), operations, stuck }
     };
