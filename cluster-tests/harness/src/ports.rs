@@ -6,14 +6,16 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, anyhow};
 
+/// The first port of the harness's range.
 const FIRST: u16 = 12_000;
+/// The number of ports in that range.
 const COUNT: u16 = 18_000;
 
 /// The addresses of one node.
 pub(crate) struct ListenAddresses {
     pub(crate) http: SocketAddr,
     pub(crate) peer: SocketAddr,
-    /// The standalone port and the cluster port.
+    /// The two ports of the Redis protocol: standalone and cluster.
     pub(crate) resp: [SocketAddr; 2],
 }
 

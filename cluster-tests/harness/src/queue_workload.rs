@@ -97,7 +97,8 @@ pub struct QueueClients {
 }
 
 impl QueueClients {
-    /// Starts `pairs` producers and consumers, which connect to the standalone ports of these nodes.
+    /// Starts `pairs` producers and as many consumers, which connect to the standalone Redis ports of these
+    /// nodes.
     pub fn start(nodes: &[(u64, SocketAddr)], pairs: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();

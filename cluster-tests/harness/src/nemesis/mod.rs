@@ -85,7 +85,7 @@ pub fn available() -> anyhow::Result<()> {
     disk::available()
 }
 
-/// Every kind of fault that can be produced here.
+/// Every kind of fault that can be produced here. Jumps of the wall clock need libfaketime.
 pub fn kinds() -> Vec<Kind> {
     let all = Kind::value_variants().iter().copied();
     all.filter(|kind| *kind != Kind::Wall || clocks::fake_time().is_some()).collect()

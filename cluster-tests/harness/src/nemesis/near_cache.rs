@@ -27,6 +27,7 @@ const FIRST_CLIENT: u64 = 2_000_000;
 /// An application that reads through a cache of its own.
 pub(super) struct NearReader {
     client: u64,
+    /// The node that this reader tries first. The history attributes all its reads to that node.
     node: u64,
     keys: u64,
     random: StdRng,

@@ -35,7 +35,8 @@ pub(super) enum AfterRemoval {
 }
 
 impl Injector<'_> {
-    /// Requests a node's removal through another node. Only one node is removed at a time.
+    /// Requests a node's removal through another node. Only one node is removed at a time. `number` is the
+    /// fault's id in the fault log. Returns `None` if the fault is skipped.
     pub(super) async fn leave(
         &mut self,
         number: u64,
@@ -70,7 +71,8 @@ impl Injector<'_> {
         }))
     }
 
-    /// Replaces a removed node with a new one. Does nothing if the node is still in the cluster.
+    /// Replaces a removed node with a new one. A node that is still in the cluster is not replaced. It
+    /// stays in `leaving` unless its removal was rejected, because the removal may yet take effect.
     pub(super) async fn replace(&mut self, id: u64, after: AfterRemoval) -> anyhow::Result<String> {
         match self.is_in_cluster(id).await {
             Some(false) => {}
@@ -100,6 +102,8 @@ impl Injector<'_> {
         if wiped {
             self.cluster.wipe(id)?;
         }
+
+        // A reserved node is left alone by other faults, and its exit does not fail the test.
         self.reserved.insert(id);
         self.zombies.insert(id);
         self.cluster.start(id)

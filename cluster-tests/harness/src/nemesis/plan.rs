@@ -15,7 +15,8 @@ use rand::{Rng, SeedableRng};
 
 use crate::workload::Protocol;
 
-/// Multiplier that derives seeds for rounds and faults.
+/// Multiplier that derives the seeds of rounds and clients from one seed. It is 2^64 divided by the golden
+/// ratio, which spreads consecutive numbers far apart.
 pub(super) const SEED_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 /// Shortest fault, ms.
 const DURATION_MS_MIN: f64 = 80.0;
@@ -42,7 +43,7 @@ const KINDS_MIN: usize = 4;
 const VERIFY_CYCLE: [Kind; 5] = [Kind::Voter, Kind::Pause, Kind::Partition, Kind::Voter, Kind::Kill];
 /// How long a fault of `verify` lasts: long enough for an election and for writes at the new leader.
 const VERIFY_FAULT: Duration = Duration::from_millis(2500);
-/// The time between two faults of `verify`.
+/// The pause after a fault of `verify`. A voter change ends on its own, so its pause counts from its start.
 const VERIFY_GAP: Duration = Duration::from_millis(1500);
 
 /// The configuration of a round's nodes and clients.
@@ -52,7 +53,8 @@ pub enum Profile {
     Stress,
     /// Ordinary directories, default settings, and Redis clients on the keys of the HTTP clients.
     Verify {
-        /// Whether the read-only clients request `local` reads and record them as linearizable.
+        /// Whether the read-only clients request `local` reads and record them as linearizable. Local reads
+        /// may be stale, so the round should then fail, which shows that the checker detects stale reads.
         local_reads: bool,
     },
 }
@@ -250,7 +252,9 @@ fn random_duration(random: &mut StdRng) -> Duration {
     Duration::from_secs_f64(exponent.exp() / 1000.0)
 }
 
-/// Expands a rolling restart into one fault per node. Each fault's seed is its position in the sequence.
+/// Expands a rolling restart into one fault per node. Each fault's seed is its position in the sequence,
+/// which selects the node. A fault lasts three quarters of a step, so that its node is started again before
+/// the next one stops.
 fn rolling_restart(first: PlannedFault, nodes: u64) -> impl Iterator<Item = PlannedFault> {
     let step = first.duration.min(STEP_MAX);
     (0..nodes).map(move |index| PlannedFault {

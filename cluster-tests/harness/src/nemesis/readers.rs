@@ -1,5 +1,7 @@
-//! The read-only clients of the nemesis, each pinned to one node, with short timeouts. Without them, stale
-//! reads from a partitioned node could go unnoticed while all other clients are stuck on writes to it.
+//! The read-only clients of the nemesis (the test under random faults), each of which always uses the same
+//! node, with short timeouts. Without them, stale reads from a partitioned node could go unnoticed while
+//! all other clients are stuck on writes to it. In a stress round (the `nemesis` command) they read single
+//! keys, and in a round of the `verify` command all keys in one batch.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -129,7 +131,8 @@ impl ReadingClient {
         let mut history = Vec::new();
         for ((key, _), mut result) in reads.into_iter().zip(results) {
             if local_reads {
-                // A replica's group time lags too. Omit it, so that only stale values count as violations.
+                // The group time (the group's replicated clock) that a replica reports lags too. Omit it,
+                // so that only stale values count as violations.
                 result.time_ms = None;
             }
             history.extend(self.record(key, Input::Get(Consistency::Linearizable), call_ns, result));

@@ -35,6 +35,7 @@ struct Observation {
     /// The distinct errors of the reads that have failed.
     errors: BTreeSet<String>,
     is_ready: bool,
+    /// The body of `/readyz?verbose`, for error messages.
     checks: String,
 }
 
@@ -89,6 +90,7 @@ async fn check_rule(cluster: &Cluster, cuts: &Links) -> anyhow::Result<Vec<u64>>
 
     let mut unready = Vec::new();
     for Observation { node, errors, is_ready, .. } in failing {
+        // The rule does not apply to a node that reaches none of the nodes that serve every group.
         if serving.iter().all(|peer| cuts.contains(&(node, peer.node))) {
             continue;
         }

@@ -54,7 +54,8 @@ pub struct RoundRecord {
     pub failed: usize,
     /// The number of operations with unknown outcome.
     pub unknown: usize,
-    /// The writes that the check of the failover promise applied to.
+    /// How many writes the check of the failover promise applied to. The promise is that a leader change
+    /// causes no errors while a majority works.
     #[serde(default)]
     pub failover: Coverage,
     /// How long the whole round took, s.
@@ -171,6 +172,7 @@ impl ResultLog {
 /// Totals over all rounds.
 #[derive(Debug, Default)]
 pub struct Totals {
+    /// The number of rounds, by finding.
     rounds: BTreeMap<String, u64>,
     faults: BTreeMap<String, u64>,
     operations: usize,

@@ -33,9 +33,10 @@ const REPLACE_AFTER_MS: u64 = 3000;
 const KEYS: u64 = 32;
 /// Clients per round, not counting the read-only ones.
 const CLIENTS: u64 = 12;
-/// Clients whose operations are transactions and pipelines.
+/// Additional clients, whose operations are Redis transactions and pipelines on lists. Their history is
+/// checked separately.
 const LIST_CLIENTS: u64 = 4;
-/// How many clients are pinned to a single node.
+/// How many of the `CLIENTS` always use the same node.
 const PINNED: u64 = 8;
 /// The size of each value. It is large enough that snapshots are taken every few seconds, and that batches
 /// in the log span disk sectors.
@@ -172,7 +173,8 @@ pub(super) fn copy_artifacts(dir: &Path, target: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the clients, the faults and all checks. Sets `report` once the history has been checked.
+/// Runs the clients, the faults and all checks. Sets `report` once the history has been checked. With
+/// `limits_latency`, a write that times out despite a working majority is a violation.
 pub(super) async fn run_and_check(
     cluster: &mut Cluster,
     plan: &Plan,
@@ -192,10 +194,13 @@ pub(super) async fn run_and_check(
 
     // Check the history even after another failure, because a wrong result is more serious.
     let moves_slots = plan.faults.iter().any(|fault| fault.kind == Kind::Slots);
-    // Skip the check of the failover promise in two cases. With the cluster protocol, the history does not
-    // show to which node a client was redirected. After an error, the log of faults may be incomplete.
+    // The failover promise is that a leader change causes no errors while a majority works. Skip its check
+    // in two cases. With the cluster protocol, the history does not show to which node a client was
+    // redirected. After an error, the log of faults may be incomplete.
     let failover = (plan.protocol != Protocol::RespCluster && injected.is_ok()).then_some(&failover);
     let has_clock_jumps = plan.faults.iter().any(|fault| fault.kind == Kind::Wall);
+
+    // `NONE` sets no real-time bound on expiry times.
     let tolerances = if has_clock_jumps { Tolerances::NONE } else { Tolerances::WITH_DELAYS };
     let checked =
         check_history(cluster, clients, (injected.is_ok(), moves_slots), tolerances, failover, entry, report)
@@ -212,6 +217,7 @@ pub(super) async fn run_and_check(
         .inspect_err(|_| entry.finding = Finding::Violation)?;
 
     if let Err(Disagreement { at_same_index, error }) = replicas_agree(cluster).await {
+        // Replicas that differ at different log indexes may only be lagging.
         if at_same_index {
             entry.finding = Finding::Violation;
         }
@@ -258,7 +264,7 @@ fn mix(plan: &Plan) -> Mix {
 }
 
 /// Stops the clients and checks their history, with final reads of every key if the cluster recovered. Each
-/// group has its own time, so reported times are ignored if slots migrated.
+/// group has its own replicated clock, so the times that responses report are ignored if slots migrated.
 async fn check_history(
     cluster: &Cluster,
     Clients { running, redis, readers }: Clients,

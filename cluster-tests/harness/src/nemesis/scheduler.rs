@@ -68,11 +68,18 @@ struct ActiveFault {
 /// Injects faults into a cluster and tracks the active ones.
 pub(super) struct Injector<'a> {
     pub(super) cluster: &'a mut Cluster,
+    /// The clients.
     pub(super) running: &'a RunningWorkload,
+    /// Observes the nodes' Raft votes, and thus knows the leaders.
     votes: &'a VoteMonitor,
+    /// The fault log.
     pub(super) events: Events,
+    /// The effects of the faults, for the later check that a leader change causes no errors while a
+    /// majority works.
     pub(super) failover: &'a mut FailoverLog,
+    /// Whether this is a round of the `nemesis` command (`Stress`) or of the `verify` command.
     pub(super) profile: Profile,
+    /// The ids of the data groups at the start.
     pub(super) groups: Vec<u64>,
     /// Nodes whose process is under an active fault. Other faults leave the process alone until it ends.
     pub(super) reserved: BTreeSet<u64>,
@@ -86,6 +93,7 @@ pub(super) struct Injector<'a> {
     pub(super) jobs: JoinSet<()>,
     /// Tasks that starve nodes, by fault.
     pub(super) starving: BTreeMap<u64, JoinSet<()>>,
+    /// The faults that must still be undone, by their index in the plan.
     active: BTreeMap<u64, ActiveFault>,
 }
 

@@ -1,4 +1,5 @@
-//! Undoes each kind of nemesis fault.
+//! Undoes each kind of fault that the nemesis, the test under random faults, injects. A node is `reserved`
+//! while a fault controls its process, and is released here for other faults.
 
 use std::os::unix::process::ExitStatusExt as _;
 

@@ -162,6 +162,9 @@ impl Watcher {
         let now = KnownKey::of(&data).context("no version")?;
         let version = now.version;
         let known = self.copy.get(&key).map(|known| known.version);
+
+        // A read of all keys may have put a newer version into the copy, which an older event must not
+        // undo.
         if name == "put" {
             let before = self.received.insert(key.clone(), version);
             ensure!(before < Some(version), "received {key} at version {version} after {before:?}");

@@ -28,6 +28,7 @@ pub fn describe(links: &Links) -> String {
 /// The set of active network faults. Empty by default.
 #[derive(Debug, Default)]
 pub struct NetworkFaults {
+    /// The faults, by id.
     layers: BTreeMap<u64, (Links, Conditions)>,
     /// The combined conditions of each link that has any fault.
     effective: BTreeMap<(End, End), Conditions>,

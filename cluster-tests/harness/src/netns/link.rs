@@ -59,7 +59,8 @@ impl Conditions {
         Self { cut, ..Self::default() }
     }
 
-    /// Combines two sets of conditions, taking the worse of each value.
+    /// Combines two sets of conditions, taking the worse of each value. Of two blocked or two forgotten
+    /// ports, only the higher one is kept.
     pub fn and(self, other: Self) -> Self {
         Self {
             cut: self.cut.max(other.cut),

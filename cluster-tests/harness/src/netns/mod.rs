@@ -181,11 +181,14 @@ impl Drop for Network {
     }
 }
 
+/// The last byte of an endpoint's address: the id of a node, which must be below `CLIENTS_BYTE`, or that
+/// byte for the clients.
 fn last_byte(end: End) -> u8 {
     u8::try_from(end).ok().filter(|byte| (1..CLIENTS_BYTE).contains(byte)).unwrap_or(CLIENTS_BYTE)
 }
 
-/// Finds an unused /24 subnet. Concurrent processes start their search at different ones.
+/// Finds an unused /24 subnet among the 2^14 in 10.64.0.0/10. Concurrent processes start their search at
+/// different ones.
 fn subnet(number: u32) -> anyhow::Result<[u8; 3]> {
     let taken = shell::run("ip", &["-o", "-4", "addr"], "")?;
     let start = std::process::id().wrapping_mul(NETWORKS_MAX).wrapping_add(number);

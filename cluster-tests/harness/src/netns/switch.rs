@@ -23,7 +23,8 @@ use super::tcp_reset;
 
 /// The maximum packet size of a device.
 pub(super) const MTU: i32 = 1500;
-/// The maximum number of delayed packets in flight. Further ones are dropped.
+/// The maximum number of delayed packets that wait for their time, and of those in the channel before them.
+/// Further ones are dropped.
 const IN_FLIGHT_MAX: usize = 16_384;
 /// Shortest IPv4 packet.
 const HEADER: usize = 20;
@@ -45,8 +46,10 @@ struct Port {
 struct Shared {
     /// Maps an endpoint to the last byte of its address.
     address_of: fn(End) -> u8,
+    /// The endpoints, by the last byte of their address.
     ports: Mutex<BTreeMap<u8, (End, Port)>>,
     links: Mutex<LinkStates>,
+    /// The channel to `deliver_later`.
     later: mpsc::Sender<DelayedPacket>,
     epoch: Instant,
 }
@@ -163,6 +166,7 @@ impl Shared {
     /// Returns the destination endpoint of an IPv4 packet. Other packets, such as the kernel's IPv6 traffic,
     /// have none.
     fn destination(&self, packet: &[u8]) -> Option<End> {
+        // The IP version is in the high half of byte 0, and the destination address in bytes 16 to 19.
         let is_ipv4 = packet.len() >= HEADER && packet[0] >> 4 == 4;
         let to: [u8; 4] = packet.get(16..20)?.try_into().ok()?;
         self.ports().get(&Ipv4Addr::from(to).octets()[3]).filter(|_| is_ipv4).map(|(end, _)| *end)

@@ -20,11 +20,16 @@ pub(super) fn ports(packet: &[u8]) -> Option<(u16, u16)> {
 /// reset.
 pub(super) fn reset_for(packet: &[u8]) -> Option<Vec<u8>> {
     let (ip, tcp) = split(packet)?;
+
+    // The TCP header has the ports at 0 and 2, the sequence number at 4, the acknowledgement number at 8,
+    // its own length in 32-bit words in the high half of byte 12, the flags at 13 and the checksum at 16.
     let flags = tcp[13];
     if flags & FLAG_RST != 0 {
         return None;
     }
     let header = usize::from(tcp[12] >> 4) * 4;
+
+    // SYN and FIN each take one sequence number.
     let counted = u32::from(flags & FLAG_SYN != 0) + u32::from(flags & FLAG_FIN != 0);
     let length = (tcp.len().checked_sub(header)?) as u32 + counted;
     let acknowledged = u32::from_be_bytes(tcp[8..12].try_into().ok()?);
@@ -33,6 +38,9 @@ pub(super) fn reset_for(packet: &[u8]) -> Option<Vec<u8>> {
         if flags & FLAG_ACK != 0 { (acknowledged, 0, FLAG_RST) } else { (0, after, FLAG_RST | FLAG_ACK) };
 
     let mut reset = vec![0; IP_HEADER + TCP_HEADER];
+
+    // The IP header has version 4 and a length of 5 words in byte 0, the total length at 2, the checksum at
+    // 10, and the source and destination addresses at 12 and 16.
     reset[0] = 0x45;
     reset[2..4].copy_from_slice(&((IP_HEADER + TCP_HEADER) as u16).to_be_bytes());
     reset[8] = TIME_TO_LIVE;
@@ -41,6 +49,8 @@ pub(super) fn reset_for(packet: &[u8]) -> Option<Vec<u8>> {
     reset[16..20].copy_from_slice(&ip[12..16]);
     let checked = checksum(&reset[..IP_HEADER], 0);
     reset[10..12].copy_from_slice(&checked.to_be_bytes());
+
+    // The TCP header begins at byte 20. Like the addresses, the ports are swapped.
     reset[20..22].copy_from_slice(&tcp[2..4]);
     reset[22..24].copy_from_slice(&tcp[0..2]);
     reset[24..28].copy_from_slice(&sequence.to_be_bytes());
@@ -66,6 +76,7 @@ fn tcp_checksum(packet: &[u8]) -> u16 {
     checksum(segment, pseudo)
 }
 
+/// The Internet checksum (RFC 1071) of `bytes`, with `start` added to their sum.
 fn checksum(bytes: &[u8], start: u32) -> u16 {
     let mut total = start + sum(bytes);
     while total > 0xffff {

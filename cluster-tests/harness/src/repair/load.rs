@@ -37,7 +37,8 @@ struct Shared {
     value_bytes: usize,
     /// The time between two writes of one client.
     period: Duration,
-    /// Whether the cache is full. Until then the clients write as fast as they can.
+    /// Whether the clients keep to `period`, which they do once the cache is full. Until then they write as
+    /// fast as they can.
     is_paced: AtomicBool,
     is_over: AtomicBool,
     writes: Mutex<Writes>,
@@ -151,6 +152,7 @@ async fn client(number: u64, port: SocketAddr, shared: Arc<Shared>) -> anyhow::R
     let mut result = Ok(());
     while !shared.is_over.load(Ordering::Relaxed) {
         if shared.is_paced.load(Ordering::Relaxed) {
+            // Spread the clients' first writes evenly over one period.
             let first = || Instant::now() + shared.period.mul_f64(number as f64 / CLIENTS as f64);
             sleep_until(*due.insert(due.map_or_else(first, |last| last + shared.period))).await;
         }

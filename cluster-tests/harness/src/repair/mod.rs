@@ -56,6 +56,7 @@ impl Plan {
     /// Returns a plan with the server's default settings.
     pub fn new(memory_max: u64, write_rate: u64, value_bytes: usize) -> Self {
         let options = Options {
+            // Zero lets the server choose the number of groups.
             groups: Some(0),
             memory_max: Some(memory_max),
             log_segment: Some(LOG_SEGMENT),

@@ -46,7 +46,9 @@ const LATENCY_MS_MIN: f64 = 0.1;
 /// The time axis that all charts of a report share.
 #[derive(Debug, Clone, Copy)]
 pub struct Axis {
+    /// The time at the right end of the axis, in seconds.
     end_s: f64,
+    /// The time that one point of the series covers, in seconds.
     point_s: f64,
 }
 

@@ -111,7 +111,8 @@ fn same(begin: &FaultEvent, end: &FaultEvent) -> bool {
     }
 }
 
-/// Assigns each extent to the first free lane, so that none overlap.
+/// Assigns each extent (a horizontal range in a chart) to the first free lane (a row), so that none
+/// overlap.
 pub fn lanes(extents: impl IntoIterator<Item = Range<f64>>) -> Vec<usize> {
     let mut free_from: Vec<f64> = Vec::new();
     let mut lanes = Vec::new();

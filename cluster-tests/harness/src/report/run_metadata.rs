@@ -52,6 +52,7 @@ impl Run {
 
     /// Checks a history of this run.
     pub fn check(&self, history: &[Operation]) -> Verdict {
+        // `NONE` sets no real-time bound on expiry times.
         let bounds = if self.steady { Tolerances::DOCUMENTED } else { Tolerances::NONE };
         quorate_checker::check_with_tolerances(history, &bounds)
     }

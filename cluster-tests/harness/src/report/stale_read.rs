@@ -36,6 +36,8 @@ impl StaleRead {
         keys.values().flat_map(|operations| Self::of_key(operations)).max_by_key(Self::staleness_ns)
     }
 
+    /// Finds the stale reads among the operations of one key. The workloads write each value only once, so
+    /// a value identifies its write.
     fn of_key(operations: &[&Operation]) -> Vec<Self> {
         let mut writes = operations.to_vec();
         writes.retain(|op| op.input.value().is_some() && matches!(op.output, Some(Output::Written { .. })));

@@ -1,4 +1,5 @@
-//! Disk corruption scenarios: torn writes and bit flips.
+//! Disk corruption scenarios: torn writes and bit flips. A *batch* is the unit in which a node appends to
+//! its log, with one checksum. It is torn if a power cut leaves only a part of it on disk.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Scenarios with failing, read-only and slow disks.
+//! Scenarios with failing, read-only and slow disks. A node whose disk fails must exit and log the error:
+//! `os error 5` is EIO, and `os error 30` is EROFS.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(super) async fn sync_once(cluster: &mut Cluster, setup: &Setup) -> anyhow::R
     cluster.ready().await
 }
 
-/// One write of the leader's log fails.
+/// One write of the leader's log fails, after three more have succeeded.
 pub(super) async fn write(cluster: &mut Cluster, setup: &Setup) -> anyhow::Result<()> {
     let failing = Failing { call: Call::Write, path: LOG, after: 3, times: Some(1) };
     leader_stops(cluster, setup, |faults| faults.failing = Some(failing), "os error 5").await

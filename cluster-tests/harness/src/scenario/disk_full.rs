@@ -68,7 +68,8 @@ async fn refuses_writes(cluster: &mut Cluster, id: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that a node still serves linearizable and local reads.
+/// Checks that a node still serves linearizable and local reads of the key `PROBE`, which was written
+/// before the fault.
 async fn serves_reads(cluster: &mut Cluster, id: u64) -> anyhow::Result<()> {
     let node = cluster.http(id)?;
     for level in [Consistency::Linearizable, Consistency::Local] {

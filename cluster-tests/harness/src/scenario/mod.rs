@@ -18,7 +18,8 @@ use crate::workload::{RunningWorkload, Workload};
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Writes acknowledged before a fault, and after it.
 const WRITES: u64 = 100;
-/// Bytes of each value: a batch spans several sectors, so that it can be torn.
+/// Bytes of each value: a batch (one append to the log) spans several sectors, so that a power cut can tear
+/// it.
 const VALUE_BYTES: usize = 1024;
 /// Bytes of log after which a group takes a snapshot: never while a scenario runs, unless it is about
 /// snapshots.

@@ -83,6 +83,7 @@ impl Actor {
         }
     }
 
+    /// Counts an acknowledged write, for tests that wait for progress.
     fn count(&self, done: &Operation) {
         if done.outcome == Outcome::Ok && !matches!(done.input, Input::Get(_)) {
             self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);

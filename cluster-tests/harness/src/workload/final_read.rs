@@ -18,6 +18,7 @@ pub(super) async fn read_all(
     node: Node,
     keys: &BTreeSet<String>,
 ) -> anyhow::Result<Vec<Operation>> {
+    // The new process id also serves as the id of this client.
     let process = shared.new_process();
     let mut caller = Caller::new(process, process, shared);
     let keys: Vec<&String> = keys.iter().collect();

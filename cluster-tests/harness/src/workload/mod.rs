@@ -45,7 +45,7 @@ const CLIENT_IDS: u64 = 10_000;
 pub struct Workload {
     /// Number of clients.
     pub clients: u64,
-    /// How many clients are pinned to a single node. They make progress while others are stuck on a
+    /// How many of the clients always use the same node. They make progress while others are stuck on a
     /// partitioned node.
     pub pinned: u64,
     /// The weighted mix of operation kinds.
@@ -153,8 +153,8 @@ impl RunningWorkload {
         Self::check(cluster, seed, self.finish(&nodes, keys).await?).await
     }
 
-    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own time, so
-    /// the times that the operations on a key report cannot be compared.
+    /// Like [`Self::stop_and_check`], for a run in which keys have migrated. Each group has its own
+    /// replicated clock, so the times that the operations on a key report cannot be compared.
     ///
     /// # Errors
     /// As for [`Self::stop_and_check`].

@@ -26,8 +26,11 @@ pub(super) struct Sampler {
     pub(super) keys: u64,
     /// Now, ns on the run's clock.
     pub(super) now_ns: u64,
+    /// The number of the first register key. It is also part of all other keys, which keeps workloads
+    /// apart.
     first_key: u64,
     value_bytes: usize,
+    /// The number of unique values that this client has made.
     written: u64,
 }
 
@@ -71,7 +74,7 @@ impl Sampler {
         }
     }
 
-    /// A value that is written once in the whole run.
+    /// A value that is written once in the whole run, padded with dots to `value_bytes`.
     pub(super) fn value(&mut self) -> String {
         format!("{:.<width$}", self.unique(), width = self.value_bytes)
     }

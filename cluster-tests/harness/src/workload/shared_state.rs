@@ -20,15 +20,19 @@ pub(super) type Node = (u64, SocketAddr);
 /// What the clients of one run share.
 #[derive(Debug)]
 pub(super) struct Shared {
+    /// The zero of the history's clock.
     pub(super) epoch: Instant,
     /// The id of the first client, and of its first logical process.
     pub(super) first_client: u64,
     pub(super) stop: AtomicBool,
+    /// The next unused id of a logical process.
     pub(super) processes: AtomicU64,
+    /// The number of acknowledged writes.
     pub(super) acknowledged: AtomicU64,
-    /// Elements of the set, added or being added.
+    /// The number of elements that the set workload has added or is adding.
     pub(super) elements: AtomicU64,
-    /// The queued arrivals, in open-loop mode.
+    /// One permit for each request that is due and not yet sent, if the workload has a fixed rate (open
+    /// loop).
     pub(super) arrivals: Semaphore,
     pub(super) endpoints: watch::Sender<Vec<Node>>,
     /// The clients' protocol.
@@ -91,7 +95,7 @@ impl Caller {
         self.record(shared, node, call_ns, (key, input), result)
     }
 
-    /// Executes several operations in one request and returns their history records.
+    /// Executes several operations, over HTTP in one request, and returns their history records.
     pub(super) async fn batch(
         &mut self,
         shared: &Shared,

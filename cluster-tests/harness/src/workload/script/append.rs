@@ -19,6 +19,7 @@ pub(super) const END: char = ',';
 /// The list-append script.
 #[derive(Debug, Default)]
 pub(super) struct Append {
+    /// The keys whose lists this client has seen exceed `LIST_BYTES_MAX`.
     long: HashSet<String>,
 }
 

@@ -21,6 +21,7 @@ const NUMBER: &str = "n";
 /// The batch script.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
+    /// The last version that this client has seen of each key, for compare-and-sets.
     seen: HashMap<String, u64>,
 }
 

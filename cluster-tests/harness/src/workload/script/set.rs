@@ -1,5 +1,6 @@
 //! The set workload, with one key per element. Each element is added once, by the client that gets its
-//! number, and is reread until the end of the run. A missing element is always a lost write.
+//! number, and is reread until the end of the run. Nothing is deleted, so an element that is missing after
+//! its acknowledgement is a lost write.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -52,6 +52,8 @@ impl Script for Ttl {
         let now = sampler.now_ns;
         self.expiry_times.retain(|expiry_time| expiry_time.until > now);
         let soonest = self.expiry_times.iter().min_by_key(|expiry_time| expiry_time.at);
+
+        // `near` is the time at which polling of the key that expires first begins.
         match soonest.map(|expiry_time| (expiry_time, expiry_time.at.saturating_sub(NEAR_NS))) {
             Some((ExpiryTime { key, at, .. }, _)) if *at <= now => {
                 Step::One(key.clone(), after_expiry_time(sampler))

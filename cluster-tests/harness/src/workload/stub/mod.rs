@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 
 use self::store::Store;
 
-/// A bug that the stub exhibits periodically.
+/// A bug that the stub exhibits periodically or, for the two expiry bugs, always.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// No bug.

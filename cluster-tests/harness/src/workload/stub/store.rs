@@ -8,12 +8,14 @@ use serde_json::{Value, json};
 use super::Fault;
 
 /// The store's deliberate bug is armed once per this many operations, and triggers at the next opportunity.
+/// The two expiry bugs always apply.
 const FAULT_INTERVAL: u64 = 20;
 /// How long the `ExpireLate` fault keeps keys past their expiry time.
 const EXPIRES_LATE_MS: u64 = 200;
 /// The number of operations after which `FailThenApply` applies its write.
 const LATER: u64 = 30;
-/// Group time when the store begins, ms.
+/// The group time when the store begins, in ms. Group time is the clock by which keys expire, and which
+/// responses report.
 const TIME_MS: u64 = 1_000_000;
 /// Bytes from which a value is huge.
 const HUGE_BYTES: usize = 10_000;
@@ -35,7 +37,9 @@ pub(super) struct Store {
 
 #[derive(Debug, Clone, Default)]
 struct Entry {
+    /// The current value, which may have expired.
     now: Option<Live>,
+    /// The value before the last write, which stale reads return.
     before: Option<Live>,
 }
 
@@ -45,6 +49,7 @@ struct Live {
     version: u64,
     /// The expiry time, in ms of group time.
     expiry_time: Option<u64>,
+    /// The group time of the write, in ms.
     written: u64,
 }
 
