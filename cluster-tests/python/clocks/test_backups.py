@@ -26,9 +26,12 @@ class Source:
         self.clock = WallClock(self.node)
         self.location = testbed.directory / "backups"
         self.location.mkdir()
+        # Node 1, whose clock the tests change, leads group 0, the meta group that holds the cluster's own
+        # state.
         self.cluster.start().node(1).make_leader(0)
 
     def schedule(self, every, full_every="1ms"):
+        """Schedules backups. With the default of `full_every`, all are full ones."""
         self.node.cli("backup", "schedule", self.location, "--every", every, "--full-every", full_every, "--keep", "7d")
 
     def names(self):

@@ -34,6 +34,7 @@ def nodes(module_testbed):
     return cluster.node(1), cluster.node(2), clocks
 
 
+# Each pair has the offsets of the leader's and the follower's clocks, in seconds.
 @pytest.fixture(params=[(0, SKEW_S), (0, -SKEW_S), (SKEW_S, 0), (-SKEW_S, 0)], ids=lambda pair: f"{pair[0]}/{pair[1]}")
 def skewed(request, nodes):
     """Returns the follower, a Unix time in s about which the clocks disagree, and whether it has passed."""
@@ -111,6 +112,7 @@ def cases(connection, at_s):
 )
 def test_leader_decides_whether_a_time_has_passed(skewed, execute):
     follower, at_s, has_passed = skewed
+    # Redis's reply for a key or a field that does not exist is -2.
     expected = -2 if has_passed else at_s * 1000
     with Connection(follower.resp) as connection:
         for key, writes, read in cases(connection, at_s):

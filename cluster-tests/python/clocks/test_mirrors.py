@@ -51,6 +51,7 @@ def test_offset_is_reported_and_a_restore_into_a_new_cluster_removes_it(testbed)
     call(other.resp, "SET", "key", "later")
     mirrors = [start_mirror(testbed, "to-wrong", other, wrong), start_mirror(testbed, "from-wrong", wrong, other)]
     await_value(other, "key", "earlier")
+    # There is one offset for the meta group, and one for the data group.
     assert offsets(wrong) == pytest.approx([TWO_HOURS_S] * 2, abs=5)
     for mirror, role in zip(mirrors, ("destination", "source")):
         mirror.wait_until("warns", lambda: re.search(f"{WARNING} {role} cluster is .* ahead", mirror.output()))
@@ -71,7 +72,7 @@ def test_offset_is_reported_and_a_restore_into_a_new_cluster_removes_it(testbed)
     mirrors = [start_mirror(testbed, "to-new", other, new), start_mirror(testbed, "from-new", new, other)]
     await_value(new, "second", "later")
 
-    # A key that still has a rank from the future accepts the writes of both clusters.
+    # A key whose rank (its place in the last-write-wins order) is still in the future accepts both clusters' writes.
     call(other.resp, "SET", "key", "from other")
     await_value(new, "key", "from other")
     call(new.resp, "SET", "key", "from new")

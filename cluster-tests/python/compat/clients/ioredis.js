@@ -4,7 +4,9 @@
 const assert = require("node:assert");
 const { Redis, Cluster } = require("ioredis");
 
+// The number of writes in one pipeline.
 const PIPELINE = 20;
+// The number of writes after stdin has closed. All must succeed, which shows that the client has recovered.
 const LAST_WRITES = 100;
 // Tries for about ten seconds: a node is killed and started again meanwhile.
 const RETRIES = 50;

@@ -11,7 +11,9 @@ from redis.cluster import RedisCluster
 from redis.exceptions import RedisError
 from redis.retry import Retry
 
+# The number of writes in one pipeline.
 PIPELINE = 20
+# The number of writes after stdin has closed. An exception in them means that the client has not recovered.
 LAST_WRITES = 100
 # Maximum delay before an invalidation reaches the client.
 INVALIDATION_SECONDS_MAX = 1

@@ -5,12 +5,14 @@ const assert = require("node:assert");
 const { Redis } = require("ioredis");
 const { createSentinel } = require("redis");
 
+// The name of the master, for which the clients ask. Each node also acts as a sentinel.
 const name = "quorate";
 
 /** Returns the ports of the master and of the nodes that should serve as replicas. */
 async function ports(sentinel) {
   const client = new Redis(sentinel);
   const [, master] = await client.sentinel("get-master-addr-by-name", name);
+  // A sentinel is a map, or else the flat list `name, NAME, ip, IP, port, PORT, ...`.
   const others = (await client.sentinel("sentinels", name)).map((node) => Number(node.port ?? node[5]));
   client.disconnect();
   const replicas = [sentinel.port, ...others].filter((port) => port !== Number(master));

@@ -62,6 +62,7 @@ def await_progress(client):
 
 def kill_leader(cluster, client, knows_other_nodes):
     node = cluster.node(1)
+    # The client is connected to node 1. Make it the leader of data group 1.
     node.make_leader(1)
     node.kill()
     try:
@@ -132,5 +133,6 @@ def test_redis_benchmark(cluster, mode, depth):
     done = run("redis-benchmark", *flags, timeout=CLIENT_SECONDS_MAX)
     rates = re.findall(r'(?m)^"(SET|GET|INCR)","(\w+)', done.stdout)
     assert len(rates) == 3
+    # This matches "Error" and "error".
     assert "rror" not in done.stdout + done.stderr
     print(f"redis-benchmark, {mode}, -P {depth}: requests a second: {dict(rates)}")

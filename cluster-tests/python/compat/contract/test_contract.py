@@ -16,6 +16,7 @@ from support.processes import run
 pytestmark = pytest.mark.cluster(groups=3)
 
 HERE = Path(__file__).parent
+# An arbitrary seed, which keeps the requests the same unless --examples is given.
 SEED = 6009925696672528822087195285407973540
 
 

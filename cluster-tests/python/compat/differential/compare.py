@@ -2,6 +2,9 @@
 
 It compares the replies, also those inside transactions and scripts, and then the final contents of both servers. A
 difference is accepted only if known.py or versions.py describes it. test_differential.py calls `run_case`.
+
+A reply keeps its RESP type: a bulk string is `bytes`, an aggregate is a list that begins with its type character
+(`["*", b"a"]`), and any other reply is its line (`":1"`, `"+OK"`, `"-ERR ..."`).
 """
 
 import time
@@ -16,7 +19,8 @@ from support.resp import Connection, encode, is_error
 
 # The generator selects no other database.
 DATABASES = (b"0", b"1")
-# Quorate converts between the wall clock and group time, which may shift a time by this much.
+# Quorate converts between the wall clock and group time (a group's replicated clock), which may shift a
+# time by this much.
 CLOCK_TOLERANCE_MS = 1000
 FUNCTION_NOT_FOUND = "-ERR Function not found"
 SCRIPT_OF_FUNCTION = {name: script for script, name in FUNCTION_NAMES.items()}
@@ -57,6 +61,7 @@ class Result:
     differences: list = field(default_factory=list)
     # The number of generated commands that were compared.
     compared: int = 0
+    # How often each known difference was accepted.
     known: Counter = field(default_factory=Counter)
     # The names of the commands that returned something other than an error.
     succeeded: set = field(default_factory=set)
@@ -93,6 +98,7 @@ def run_case(servers, case):
             if any(is_error(reply) for reply in replies):
                 raise ConnectionError(f"cannot start a case: {replies}")
         comparison.run(commands)
+        # The commands that compare the final contents do not count as generated ones.
         compared = comparison.result.compared
         comparison.compare_state()
         comparison.result.compared = compared
@@ -106,6 +112,7 @@ class Comparison:
         self.result = Result()
         self.started = time.monotonic()
         self.elapsed_ms = 0
+        # The commands of the open transaction.
         self.queued = []
         self.previous = None
         self.has_diverged = False
@@ -157,6 +164,8 @@ class Comparison:
         if redis != "+QUEUED" or quorate != "+QUEUED":
             if script_of(command) in CALL_SCRIPTS and redis != FUNCTION_NOT_FOUND:
                 self.result.succeeded.add(command[0])
+                # The script's ARGV is a command. It follows the name, the script, the number of keys and
+                # the keys.
                 return self.compare(command[3 + int(command[2]) :], redis, quorate, in_script=True)
             nested = self.nested_commands(command)
             if nested and all(isinstance(reply, list) and len(reply) == len(nested) + 1 for reply in (redis, quorate)):

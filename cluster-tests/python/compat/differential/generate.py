@@ -56,6 +56,7 @@ RESERVED_KEYS = {encode(key) for key in grammar.LEX_KEYS + grammar.GEO_KEYS + gr
 
 @dataclass
 class Case:
+    # The version of RESP: 2 or 3.
     protocol: int
     steps: list
 
@@ -90,6 +91,7 @@ class Generator:
         self.templates = [template for family in families for template in available[family]]
         self.templates += self.random.sample(available["generic"], 3)
         if "generic" in families:
+            # Generic commands need keys of every type. The first template of a family usually creates one.
             self.templates += [templates[0] for templates in available.values()] * 3
 
     def steps(self):
@@ -109,6 +111,7 @@ class Generator:
         while True:
             template = self.random.choice(self.templates)
             command = template.generate(self.values)
+            # The members of `lex` must keep equal scores, or lexicographical ranges are unspecified.
             if self.random.random() < MUTATION_PROBABILITY and command[:2] != [b"ZADD", b"lex"]:
                 self.mutate(command, template.keywords)
             if is_repeatable(command) and not (is_nested and command[0] in KEYSPACE_COMMANDS | {b"FUNCTION"}):
@@ -224,6 +227,7 @@ def call(name, script, keys, arguments):
 
 
 def with_context(command):
+    """Surrounds a command whose reply is random or unordered with the commands that known.py needs to judge it."""
     name, key = command[0], command[1:2]
     if name == b"RANDOMKEY":
         return [words("KEYS *"), command]
@@ -269,6 +273,7 @@ def is_repeatable(command):
         return any(low < number(argument) < high for argument in arguments)
 
     if name in (b"SET", b"GETEX", b"MSETEX", b"HSETEX", b"HGETEX"):
+        # A TTL below 10**6 could end during the test, here and below.
         return not any_between(0, after(b"EX", b"PX"), 10**6)
     if name == b"RESTORE" and command[2:3] == [encode(grammar.I64_MAX)]:
         # Redis overflows a signed integer when it adds the time, which is undefined in C.
@@ -284,6 +289,7 @@ def is_repeatable(command):
         return not any_between(0, command[2:3], 10**6) and not (is_compared and is_edge)
     if name in BLOCKING_COMMANDS:
         timeouts = command[1:2] if name.endswith(b"MPOP") else command[-1:]
+        # Only the generator's own short timeout, or an invalid one, is sure to return quickly.
         return not any(argument != b"0.002" and 0 <= number(argument) <= float("inf") for argument in timeouts)
     if name in (b"XREAD", b"XREADGROUP"):
         return not any(argument != b"1" and number(argument) >= 0 for argument in after(b"BLOCK"))
@@ -299,6 +305,7 @@ def is_repeatable(command):
     if name in LISTINGS:
         return not any(number(argument) < -1000 and argument != encode(-(2**63)) for argument in command[2:3])
     if name in (b"SELECT", b"MOVE", b"COPY"):
+        # compare.py compares only the databases 0 and 1. From 1024 on, a number is invalid.
         return not any_between(1, command[1:], 1024)
     if name in (b"SCAN", b"HSCAN", b"SSCAN", b"ZSCAN"):
         # Only a scan that returns everything in one page can be compared.

@@ -415,7 +415,9 @@ class Values:
     def __init__(self, random):
         self.random = random
         self.choice = random.choice
+        # The time part of new stream IDs, which grows slowly.
         self.stream_ms = 1
+        # The number of TTLs so far, which makes each unique.
         self.ttls = 0
 
     def mostly(self, usual, edges, edge_probability=0.06):
@@ -523,6 +525,7 @@ class Values:
         return self.mostly(self.unique_seconds() * 1000, EDGE_INTEGERS, 0.15)
 
     def at_seconds(self):
+        # 5 * 10**9 is a Unix time in the year 2128.
         return self.mostly(5 * 10**9 + self.unique_seconds(), EDGE_INTEGERS + [I64_MAX // 1000], 0.15)
 
     def at_millis(self):
@@ -640,6 +643,7 @@ def expand(nodes, values, arguments):
             arguments.append(encode(node(values)))
         else:
             choices, bracket = node
+            # The number of repetitions: an optional part appears in two of five cases.
             for _ in range(values.choice({"]": (0, 0, 0, 1, 1), "}": (1,), "}+": (1, 2, 3)}[bracket])):
                 expand(values.choice(choices), values, arguments)
 

@@ -5,6 +5,9 @@ docs/reference/redis-compatibility.md and quotes from it, and `check_documented`
 
 The decorated function gets an `Exchange`: a command and the two servers' replies, which differ. It returns the two
 replies without the known difference, or None if that does not apply. Returning `EQUAL` accepts both replies entirely.
+
+A reply keeps its RESP type: a bulk string is `bytes`, an aggregate is a list that begins with its type character
+(`["*", b"a"]`), and any other reply is its line (`":1"`, `"+OK"`, `"-ERR ..."`).
 """
 
 import re
@@ -25,8 +28,10 @@ KNOWN = []
 
 @dataclass
 class KnownDifference:
+    # The first cell of the document's row, and a quote from that row.
     row: str
     quote: str
+    # The commands to which the difference applies. If the set is empty, it applies to all.
     commands: set
     # Whether the servers may have different data afterwards, so that the rest of the case cannot be compared.
     ends_case: bool
@@ -41,7 +46,9 @@ def known(row, quote, commands="", ends_case=False):
     return register
 
 
-# With one entry per node, Redis's approximate trimming is exact too, so `~` can be compared.
+# Each item is a row, a quote, and the name and value of a setting of Redis that removes the difference.
+# With one entry per node of its radix tree, Redis's approximate trimming is exact too, so `~` can be
+# compared.
 REDIS_SETTINGS = [("`XTRIM`", "`~` trims exactly", "stream-node-max-entries", "1")]
 
 
@@ -391,6 +398,7 @@ def expiry_times(exchange):
 def latest_expiry(exchange):
     unit_ms = 1 if exchange.name.startswith("P") else 1000
     now_ms = time.time() * 1000 if exchange.name.endswith("TTL") else 0
+    # Quorate's latest expiry time is about 2**48 ms of Unix time.
     latest, quorate = (2**48 - now_ms) / unit_ms, to_integer(exchange.quorate)
     redis = to_integer(exchange.redis)
     # Lua converts the largest integers to the smallest one.
@@ -517,6 +525,8 @@ def watched_neighbour(exchange):
     while (exchange := exchange.previous) and exchange.name != "WATCH":
         if exchange.name == "COPY" and b"DB" in exchange.upper[3:] and exchange.quorate == ":1":
             copies.append(exchange.command[2])
+    # In `generate.watched`, the command before WATCH is EXISTS, so ":0" means that the watched key was
+    # absent.
     if exchange and exchange.command[1] in copies and exchange.previous.quorate == ":0":
         return EQUAL
 

@@ -120,6 +120,7 @@ def start_redis(testbed):
 
 
 def start_nodes(testbed, options):
+    # With --reference, a second Redis takes Quorate's place.
     return [start_redis(testbed)] if options.reference else Cluster(testbed, size=options.nodes).start().nodes
 
 

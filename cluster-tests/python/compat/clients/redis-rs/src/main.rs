@@ -10,7 +10,10 @@ use redis::cluster::ClusterClientBuilder;
 use redis::{AsyncTypedCommands, Client, RedisResult, Value, cmd, pipe};
 use tokio::io::AsyncReadExt;
 
+/// The number of writes in one pipeline.
 const PIPELINE: usize = 20;
+/// The number of writes after stdin has closed. All must succeed, which shows that the client has
+/// recovered.
 const LAST_WRITES: usize = 100;
 /// The number of keys read back per `MGET`.
 const BATCH_KEYS: usize = 500;
@@ -86,6 +89,7 @@ struct Writer<C> {
     client: C,
     prefix: String,
     number: u64,
+    /// The number of errors, which are expected while a node is down.
     troubles: u64,
     acknowledged: BTreeMap<String, String>,
 }
