@@ -1,9 +1,9 @@
 //! The clocks and random number generator of one simulated machine.
 //!
 //! There are three clocks, as on Linux: the monotonic clock, which is that of the node's paused tokio
-//! runtime; the boot clock, which also counts suspends; and the wall clock, which can jump. All three run at
-//! the machine's own rate. The boot clock continues across a process restart and resets to near zero after a
-//! power loss.
+//! runtime; the boot clock, which also counts suspends; and the wall clock, which can jump. All three run
+//! at the machine's own rate, which may drift from *true time*, the simulator's own clock. The boot clock
+//! continues across a process restart and resets to near zero after a power loss.
 
 use std::cell::{Cell, RefCell};
 
@@ -26,12 +26,14 @@ const MILLION: u128 = 1_000_000;
 /// The clocks of one machine.
 #[derive(Debug)]
 pub struct Clock {
-    /// The boot clock, excluding suspends, when the current process started, in ns.
+    /// The boot clock, excluding suspends, when the current process started, in ns. While no process runs,
+    /// it is the present reading.
     base_ns: Cell<u64>,
     /// When the present process started, on its runtime's clock.
     started: Cell<Option<Instant>>,
     /// How long the current process has been allowed to run, in ns on this machine's clock.
     ran_ns: Cell<u64>,
+    /// The total time spent suspended since boot, in ns.
     suspended_ns: Cell<u64>,
     /// Wall clock minus boot clock, ms.
     wall_offset_ms: Cell<i64>,

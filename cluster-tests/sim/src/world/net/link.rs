@@ -14,7 +14,7 @@ pub(crate) const NARROW_BYTES_PER_MS: u64 = 5;
 /// The maximum retransmission delay: Linux's minimum retransmission timeout.
 const RETRANSMIT_NS: u64 = 200 * MS;
 
-/// One direction of a connection between two machines.
+/// The conditions for all traffic from one machine to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
     /// Nothing gets through.
@@ -79,7 +79,9 @@ pub(super) fn retransmit_ns(random: &mut StdRng) -> u64 {
 /// Every link, by sender and receiver.
 #[derive(Debug, Default)]
 pub(super) struct Links {
+    /// The links whose conditions were set individually.
     all: BTreeMap<(u64, u64), Link>,
+    /// The conditions of all other links.
     usual: Link,
     /// The latency that a link has on top of its conditions, in ns.
     pub(super) distances_ns: BTreeMap<(u64, u64), u64>,

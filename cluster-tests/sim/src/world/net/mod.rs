@@ -89,7 +89,8 @@ impl SimNetwork {
         Ok(())
     }
 
-    /// The next connection that machine `number` accepts.
+    /// Returns the next connection that machine `number` accepts, and the number of the machine that opened
+    /// it.
     pub fn poll_accept(&self, number: u64, context: &mut Context<'_>) -> Poll<io::Result<(Socket, u64)>> {
         let mut state = self.lock();
         let Some(listening) = state.listening.get_mut(&number) else {
@@ -99,6 +100,9 @@ impl SimNetwork {
             listening.waker = Some(context.waker().clone());
             return Poll::Pending;
         };
+
+        // A connection has two sides, each of which writes to the pipe with its index. Side 0 has
+        // connected, and side 1 accepts.
         let from = state.connections.get(&connection).map_or(0, |pipes| pipes[0].from);
         Poll::Ready(Ok((Socket::new(self.clone(), connection, 1), from)))
     }
@@ -112,8 +116,9 @@ impl SimNetwork {
         }
     }
 
-    /// Handles the death of a machine's process. The kernel closes its connections; with `power_lost` they
-    /// stay half-open, and the machine is silent until [`Self::power_on`].
+    /// Handles the death of a machine's process. The kernel closes each of its connections with a FIN or a
+    /// reset, at random. With `power_lost` they stay half-open, and the machine is silent until
+    /// [`Self::power_on`].
     pub fn crash(&self, number: u64, power_lost: bool) {
         let mut state = self.lock();
         state.listening.remove(&number);

@@ -27,25 +27,30 @@ enum Ended {
     Reset,
 }
 
-/// One direction.
+/// One direction of a connection, from machine `from` to machine `to`.
 #[derive(Debug)]
 pub(super) struct Pipe {
     pub(super) from: u64,
     pub(super) to: u64,
+    /// The segments on their way, oldest first, each with its arrival time in ns.
     in_flight: VecDeque<(u64, Segment)>,
     in_flight_bytes: usize,
     /// Bytes that were delivered but not yet acknowledged.
     unacked_bytes: usize,
+    /// The data that has arrived and that the reader has not read yet.
     inbox: VecDeque<Bytes>,
     ended: Option<Ended>,
     /// The time of the next retransmission. Nothing is delivered before it.
     pub(super) resume_ns: u64,
     /// When the link finishes transmitting the earlier segments.
     line_free_ns: u64,
+    /// Whether the receiving socket is closed.
     pub(super) reader_gone: bool,
+    /// Whether the sending socket is closed.
     pub(super) writer_gone: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
+    /// Whether the writer has seen a reset, so that its writes fail.
     reset: bool,
 }
 
@@ -186,7 +191,7 @@ impl Pipe {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether the pipe is closed at both ends.
+    /// Returns whether the pipe can be discarded: its reader is closed, and its writer is closed or reset.
     pub(super) fn is_over(&self) -> bool {
         self.reader_gone && (self.writer_gone || self.reset)
     }

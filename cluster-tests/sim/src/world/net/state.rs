@@ -32,6 +32,7 @@ pub(super) struct Attempt {
 /// A machine's listening socket.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
+    /// The numbers of the established connections that the process has not taken yet.
     pub(super) accepted: VecDeque<u64>,
     pub(super) waker: Option<Waker>,
 }
@@ -42,9 +43,13 @@ pub(super) struct State {
     pub(super) links: Links,
     /// Machines without power, which never respond.
     pub(super) powered_off: BTreeSet<u64>,
+    /// The listeners, by machine.
     pub(super) listening: BTreeMap<u64, Listening>,
+    /// The two pipes of each connection, by its number. The index of a pipe is the `Side` that writes to
+    /// it.
     pub(super) connections: BTreeMap<u64, [Pipe; 2]>,
     pub(super) attempts: BTreeMap<u64, Attempt>,
+    /// The last number that was given to a connection or an attempt.
     pub(super) last: u64,
     pub(super) trace: Trace,
 }
@@ -135,6 +140,8 @@ impl State {
 
         let mut unwanted = false;
         while let Some(segment) = pipes[side].arrived(self.now_ns, link.packet_bytes_max) {
+            // The trace is a hash of all events, which shows whether a seed replays identically. The
+            // numbers that are added to it only have to distinguish events.
             self.trace.add(connection * 2 + side as u64);
             match &segment {
                 Segment::Bytes(bytes) => self.trace.bytes(bytes),
@@ -145,6 +152,7 @@ impl State {
             pipes[side].receive(segment);
         }
 
+        // Acknowledgements take no time, but they need the link in the opposite direction.
         if !self.links.get(to, from).cut {
             pipes[side].acknowledge();
         }
@@ -154,7 +162,8 @@ impl State {
         }
     }
 
-    /// Changes a link's conditions. If it dropped packets, delivery resumes at the next retransmission.
+    /// Changes a link's conditions. If it dropped packets, delivery resumes at the next retransmission. If
+    /// it now refuses or drops new connections, the existing connections of that kind are reset.
     pub(super) fn set_link(&mut self, from: u64, to: u64, link: Link) {
         let before = self.links.get(from, to);
         let again = (before.cut && !link.cut)

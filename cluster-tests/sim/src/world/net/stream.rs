@@ -15,6 +15,8 @@ use super::state::{Attempt, Close, Side, State};
 pub struct Socket {
     network: SimNetwork,
     connection: u64,
+    /// 0 for the end that connected, 1 for the end that accepted. A socket writes to the pipe with this
+    /// index, and reads from the other.
     side: Side,
 }
 
@@ -72,6 +74,7 @@ impl AsyncWrite for Socket {
 /// A connection attempt. Dropping it aborts the attempt.
 pub(super) struct Connecting {
     network: SimNetwork,
+    /// The attempt's key in the network's `attempts`.
     number: u64,
 }
 
