@@ -11,7 +11,8 @@ use crate::mock_server::{Server, VALUE_BYTES_MAX};
 /// Maximum number of commands executed per input.
 const COMMANDS_MAX: usize = 64;
 
-/// Serves a connection that received `bytes`.
+/// Serves a connection that received `bytes`, and checks that each command gets exactly one well-formed
+/// reply in both protocol versions.
 ///
 /// # Panics
 /// If a property is violated.

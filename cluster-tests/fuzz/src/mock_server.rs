@@ -19,7 +19,8 @@ use quorate_state::map::{Entry, Lookup, TtlMap, ValuePart};
 pub const VALUE_BYTES_MAX: usize = FLOAT_TEXT_BYTES_MAX + 1;
 /// Initial wall clock, in Unix milliseconds.
 const WALL_MS: u64 = 1_800_000_000_000;
-/// Initial group time, in milliseconds. Far from the wall clock, so that mixing up the two is detected.
+/// Initial group time (the replicated clock by which keys expire), in milliseconds. Far from the wall
+/// clock, so that mixing up the two is detected.
 const TIME_MS: u64 = 5_000_000;
 /// Milliseconds by which both clocks advance per command.
 const STEP_MS: u64 = 7;
@@ -28,6 +29,7 @@ const STEP_MS: u64 = 7;
 pub struct Server {
     map: TtlMap,
     context: Context,
+    /// The current group time.
     time_ms: u64,
     written_keys: BTreeSet<Key>,
 }
@@ -82,6 +84,9 @@ impl Server {
 
             Plan::Read { reads, builder: shape } => {
                 assert!(!reads.is_empty(), "read plan without keys");
+
+                // An empty log entry advances the map's group time, so that the read sees which keys have
+                // expired.
                 let time_ms = self.apply(&[]).time_ms;
                 let mut found: Vec<ReadResult> = reads
                     .iter()

@@ -9,11 +9,12 @@ use crate::seeds::{ARGUMENTS, PIECES, PIPELINES};
 
 /// Maximum number of arguments beyond those that a command requires.
 const EXTRA_MAX: usize = 5;
-/// Maximum number of commands or fragments per input.
+/// Maximum number of parts of a `pipeline` input, and of the arguments of one such part. A `connection`
+/// input has fewer than twice as many commands.
 const PARTS_MAX: usize = 6;
 /// Maximum number of mutations per input.
 const MUTATIONS_MAX: usize = 4;
-/// Maximum length of a generated argument, in bytes. Exceeds the key and value size limits.
+/// Maximum length of a generated argument, in bytes.
 const LONG_MAX: usize = 3000;
 /// Maximum length of a slice of a recorded pipeline, in bytes.
 const PART_BYTES_MAX: usize = 120;
@@ -65,6 +66,7 @@ impl Mutator {
         let spec = quorate_commands::planners::commands().nth(at).map(|command| command.spec);
         let Some(spec) = spec else { return Vec::new() };
 
+        // As in Redis, the arity includes the command name, and a negative arity is a minimum.
         let needed = spec.arity.unsigned_abs() as usize - 1;
         let takes_more = spec.arity < 0 && self.below(2) == 0;
         let extra = if takes_more { self.below(EXTRA_MAX + 1) } else { usize::from(self.below(16) == 0) };

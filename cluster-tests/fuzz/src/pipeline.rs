@@ -4,7 +4,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_commands::protocol::parse::{Frame, Limits, Parser, ProtocolError};
 use quorate_test_resp::push_command;
 
-/// Parser limits, small enough that inputs of a few hundred bytes reach all of them.
+/// Parser limits, small enough that inputs of a few hundred bytes reach all of them. A command beyond
+/// `arguments` or `bulk_bytes` is only discarded, whereas declaring more than an `announced_` limit is a
+/// protocol error.
 pub const LIMITS: Limits = Limits {
     arguments: 20,
     bulk_bytes: 300,

@@ -54,7 +54,8 @@ pub const PIECES: &[&[u8]] = &[
     b"000000000000000000000000000000000000000000000000000000000000",
 ];
 
-/// Edge-case command arguments.
+/// Edge-case command arguments. They are picked uniformly, so `a` is repeated to make commands meet on one
+/// key more often.
 pub const ARGUMENTS: &[&[u8]] = &[
     b"a",
     b"a",
