@@ -1,5 +1,6 @@
-//! `cluster-tests`: the command line for workloads, crash and nemesis rounds, disk scenarios, history checks
-//! and reports.
+//! `cluster-tests`: the command line for workloads, crash and nemesis rounds, disk scenarios, history
+//! checks and reports. A *history* is the record of the clients' operations and results. The *nemesis*
+//! injects random faults of all kinds while clients run.
 
 mod commands;
 mod release_build;

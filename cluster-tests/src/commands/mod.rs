@@ -1,4 +1,6 @@
-//! The subcommands of `cluster-tests` that run a cluster.
+//! The subcommands of `cluster-tests` that run a cluster: their options, and the calls into the test
+//! harness. A *history* is the record of the clients' operations and results, which a checker verifies. The
+//! *nemesis* injects random faults of all kinds while clients run.
 
 mod simulated;
 

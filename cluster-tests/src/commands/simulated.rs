@@ -1,4 +1,6 @@
-//! The subcommands that run simulated clusters.
+//! The subcommands that run simulated clusters. A seed determines a *plan*: the cluster, its clients and
+//! its faults. A *profile* restricts the plan to the conditions that provoke one class of bugs. A *mutant*
+//! is a deliberate bug, which the simulator must detect.
 
 use std::io::Write;
 use std::path::PathBuf;
