@@ -156,6 +156,7 @@ def without(kind):
     )
 
 
+# Locators for `remove`: the pod of the nodes, and its first container.
 pod, first = (lambda manifests: manifests.pod), (lambda manifests: manifests.containers[0])
 RULES = [
     (
