@@ -9,8 +9,12 @@ import time
 
 import redis
 
+# The reader threads, the duration of each strategy, the TTL of the key, and the duration of one database
+# query.
 READERS, SECONDS, TTL_MS, DATABASE_S = 100, 10, 1000, 0.05
 cache = redis.Redis(port=int(sys.argv[1]) if len(sys.argv) > 1 else 7270, max_connections=3 * READERS)
+# The start times of the current strategy's queries, and (name, query times, p99 in ms) for each finished
+# strategy.
 queries, results = [], []
 
 
@@ -29,11 +33,14 @@ def plain(key):
 
 
 def leased(key):
+    # On a miss, one reader gets a token: a fill lease, the right to fetch the value, for 5000 ms. The
+    # others wait up to 5000 ms for that value.
     value, token = cache.execute_command("CACHE.GET", key, "FILL", 5000, "WAIT", 5000)
     return value or fetch(key, token)
 
 
 def refreshed(key):
+    # REFRESH also gives one reader a token during the last 300 ms of the TTL.
     value, token = cache.execute_command("CACHE.GET", key, "FILL", 5000, "WAIT", 5000, "REFRESH", 300)
     if value and token:  # The value is still valid, so refresh it in the background.
         threading.Thread(target=fetch, args=(key, token)).start()
@@ -73,6 +80,7 @@ def draw(path):
     for row, (name, times, p99) in enumerate(results):
         y = 40 + 40 * row
         tenths = [int(when * 10) for when in times]
+        # Each tenth of a second is 5 pixels wide, and a bar grows by one pixel for four queries.
         strokes = "".join(f"M{120 + 5 * at} {y}v-{2 + tenths.count(at) // 4}" for at in sorted(set(tenths)))
         label = f"{len(times)} queries, p99 {p99:.0f} ms"
         lines.append(
