@@ -6,6 +6,10 @@ the two replies without the difference, or None if it does not apply.
 
 The version of the reference server, with which Quorate is compared, decides which of the two is the reference's reply.
 The other is Quorate's, so a reply that matches neither version still fails.
+
+Returning `EQUAL` accepts both replies entirely. A reply keeps its RESP type: a bulk string is `bytes`, an array is
+a list that begins with "*", and any other reply is its line, such as ":0" or "+OK". `exchange.upper` is the command
+with its arguments in upper case.
 """
 
 import functools
@@ -21,7 +25,11 @@ VERSION_DIFFERENCES = {REDIS_7: [], REDIS_8: [], VALKEY_9: []}
 
 def changed(commands="", ends_case=False, only_in=(), is_adopted=False):
     """Registers a change. `only_in` names the references whose behaviour Quorate must not adopt: Valkey's own, or a bug.
-    `is_adopted` means that Quorate must behave like the newer servers."""
+    `is_adopted` means that Quorate must behave like the newer servers.
+
+    `commands` names the commands that the change affects, by default all. `ends_case` means that the servers may
+    have different data afterwards, so that the rest of the test case cannot be compared.
+    """
 
     def register(function):
         @functools.wraps(function)
@@ -50,6 +58,7 @@ def says(reply, text):
     return is_error(reply) and text in reply
 
 
+# Pairs of a phrase in an error message of Redis and Valkey's wording of it.
 VALKEY_MESSAGES = [
     (r"calling Redis command from", "calling command from"),
     (r"This Redis command", "This Valkey command"),
@@ -171,6 +180,8 @@ NEW_STREAM_FIELDS |= {b"pids-tracked", b"iids-tracked", b"iids-added", b"iids-du
 
 @changed("XGROUP XINFO", is_adopted=True)
 def empty_reads_register_consumers(exchange, old, new):
+    # Newer servers create a consumer even if its read returns nothing. So the consumers without pending
+    # entries, and the numbers of consumers, are left out of the comparison.
     def has_no_pending(item):
         if not isinstance(item, list) or b"last-delivered-id" in item:
             return False

@@ -1,7 +1,8 @@
 """Compares the test outcomes that `outcomes.py` recorded on Redis and on Quorate.
 
-A rule in expected-failures.tsv or skipped.tsv that no longer matches any test is a problem too. Rules for all suites are only
-checked if `*` is among the arguments, which states that every suite was run.
+`check` fails if a test passed on Redis but not on Quorate, unless a rule in expected-failures.tsv allows that. It
+also fails if a rule there or in skipped.tsv no longer matches any test. Rules for all suites are only checked if
+`*` is among its `names`, which states that every suite was run.
 """
 
 import json
@@ -33,6 +34,8 @@ class Suite:
     """The outcomes of a suite's tests, and the rules that matched them."""
 
     def __init__(self, directory, name):
+        # `lines` are the rules that matched. `failed` has a message for each test whose failure no rule
+        # allows.
         self.name, self.lines, self.expected_failures, self.failed = name, set(), 0, {}
         redis, quorate = (self.read(Path(directory) / server / f"{name}.outcomes") for server in ("redis", "quorate"))
         for test in redis:

@@ -25,6 +25,7 @@ REQUIREMENTS = HERE / "requirements.txt"
 @dataclass
 class Suite:
     package: str
+    # pytest's arguments, which select the tests. A comment in `SUITES` says why the others are left out.
     arguments: list
     # The directories to extract from the source distribution.
     directories: tuple = ("tests",)
@@ -115,6 +116,7 @@ def test_suite(testbed, python, ports, outcomes, name):
         copy.mkdir(parents=True)
         members = ["--wildcards", "--no-wildcards-match-slash", *(f"*/{directory}" for directory in suite.directories)]
         run("tar", "-xf", archive, "-C", copy, "--strip-components", 1, *members)
+        # The tests hard-code the port 6379 or 7379, which becomes that of the server under test.
         for file in copy.rglob("*.py"):
             file.write_bytes(re.sub(rb"\b[67]379\b", b"%d" % port, file.read_bytes()))
         env = {"SUITE": name, "OUTCOMES": f"{copy}.outcomes", "REDIS_PORT": port, "PYTHONPATH": HERE}

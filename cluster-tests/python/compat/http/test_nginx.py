@@ -1,4 +1,7 @@
-"""The HTTP API behind a real nginx, with the book's configuration and with a bare one."""
+"""The HTTP API behind a real nginx, with the book's configuration and with a bare one.
+
+The configuration `book` is the one in docs/operations/proxies.md. `bare` has only a `proxy_pass` to node 1.
+"""
 
 import json
 import re
@@ -16,7 +19,8 @@ from support.processes import run
 OPTIONS = {"groups": 1, "flags": ["--allowed-hosts", NAME]}
 pytestmark = pytest.mark.cluster(**OPTIONS)
 
-# The heartbeat of a watch is slower than this, and far too small to fill nginx's buffer.
+# A watch's periodic `progress` event comes only every 10 s, and is far too small to fill nginx's buffer. So
+# an event that arrives within this time was not buffered.
 EVENT_SECONDS_MAX = 8
 
 
@@ -85,6 +89,7 @@ def test_console_works_under_a_path_prefix(testbed, cluster):
 def test_command_line_works_under_a_path_prefix_with_the_systems_cas(testbed, cluster):
     nginx = Nginx(testbed, cluster, "book")
     command = [cluster.binary, "--endpoint", f"https://{HOST}:{nginx.port}{nginx.prefix}/"]
+    # Exit status 5 means that no node is reachable. Here, the CA is unknown.
     assert "--ca-file" in run(*command, "get", "a/../b", status=5).stderr
 
     run(*command, "--ca-file", nginx.ca_file, "set", "a/../b", "Ann")
@@ -97,6 +102,7 @@ def test_nodes_keep_idle_connections_longer_than_nginx(testbed, cluster):
 
     def established():
         rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+        # The columns are the local address, the remote address and the state, in which 01 is ESTABLISHED.
         return {row[1] for row in rows if row[2].split(":")[1] in ports and row[3] == "01"}
 
     others = established()

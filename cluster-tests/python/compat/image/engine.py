@@ -15,7 +15,8 @@ from support.processes import run, wait_until
 
 DEPLOY = ROOT / "deploy"
 DEADLINE_SECONDS = 120
-# A field that is neither emulated nor irrelevant here must not be ignored silently.
+# The fields of a Compose service that are emulated, or irrelevant here. Any other field fails the test, so
+# that it is not ignored silently.
 FIELDS = {
     "image",
     "command",
@@ -50,6 +51,7 @@ class Engine:
 
     def __init__(self, binary, directory):
         self.directory, self.image = directory, directory / "image"
+        # The last byte of the next container's address. The bridge has 10.9.0.1.
         self.serials = itertools.count(2)
         self.addresses, self.containers = {}, []
         run(DEPLOY / "image-root", binary, self.image)

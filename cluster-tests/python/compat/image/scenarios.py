@@ -19,6 +19,7 @@ from support.processes import is_listening, run
 
 HERE = Path(__file__).resolve().parent
 GUIDE = DEPLOY.parent / "docs/guides/replacing-a-redis-container.md"
+# Whether the image contains the real Redis, which shows that the expectations are valid for it.
 IS_REFERENCE = "--reference" in sys.argv
 
 
@@ -42,7 +43,11 @@ def digests(files):
 
 
 def start(name, login=(), port=6379, user=999, has_password=False):
-    """Starts a service, and checks what all have in common. Returns a client that is logged in."""
+    """Starts a service, and checks what all have in common. Returns a client that is logged in.
+
+    `login` are the arguments with which redis-cli logs in. Without a `port`, the service has only a Unix socket.
+    `user` is the id under which the server must run: 999 is the image's `redis`.
+    """
 
     def up():
         container = Container(engine, name, {**services[name], "image": "quorate"}, project)
@@ -57,6 +62,7 @@ def start(name, login=(), port=6379, user=999, has_password=False):
 
     container, client = up()
     assert Path(f"/proc/{container.server()}").stat().st_uid == user, f"the server does not run as user {user}"
+    # Besides the Redis ports, these are Quorate's own default ports, which must not be reachable.
     reachable = [other for other in (6379, 6380, 7070, 7170, 7270, 7370) if is_listening(other, container.address)]
     assert reachable == ([port] if port else []), f"open ports: {reachable}"
     client.expect("set app:greeting hello", "OK")
@@ -145,6 +151,8 @@ def check_old_data(client, files):
     ]:
         client.expect(command, reply)
     if not IS_REFERENCE:
+        # Quorate imports Redis's files at its first start, and keeps them with the suffix
+        # `.before-quorate`.
         kept = [Path(re.sub(r"/(dump\.rdb$|appendonlydir(?=/))", r"/\1.before-quorate", str(file))) for file in files]
         assert list(digests(kept).values()) == list(files.values()), "a file of Redis has changed"
 

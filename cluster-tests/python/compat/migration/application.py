@@ -20,6 +20,7 @@ from compat.migration import dataset
 
 # The database of each worker.
 DATABASES = (0, 0, 1, 5)
+# The number of keys of each kind that a worker chooses from.
 NAMES = 40
 # Without a pause between its writes, the application would outrun an import into a debug build.
 PAUSE_S = 0.005
@@ -91,6 +92,8 @@ def write(progress, url):
                     try:
                         execute(client, commands(worker, acknowledged.tell()))
                     except redis.ResponseError as error:
+                        # After a cut-over, Redis refuses writes with NOREPLICAS. The same write is then
+                        # tried again.
                         if "NOREPLICAS" not in str(error):
                             raise
                     else:
@@ -122,7 +125,7 @@ def differences(progress, url, empty_url):
 
 
 def accept_writes(url):
-    """Undoes the write block of a cut-over."""
+    """Lets a Redis accept writes again, after `quorate import --cut-over` has made it refuse them."""
     connect(url, 0).execute_command("CONFIG", "SET", "min-slaves-to-write", 0)
 
 

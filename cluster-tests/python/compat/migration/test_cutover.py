@@ -1,4 +1,8 @@
-"""Migrates a Redis while a client writes to it. `quorate import` is killed several times, and then cuts over."""
+"""Migrates a Redis while a client writes to it. `quorate import` is killed several times, and then cuts over.
+
+The cut-over makes Redis refuse writes with NOREPLICAS, and imports the last changes. Both servers must then have
+the same contents.
+"""
 
 import random
 import subprocess
@@ -13,6 +17,7 @@ from support import HOST
 from support.cluster import Redis
 
 DATABASES = (0, 1, 5)
+# The number of keys of each kind that a change chooses from.
 NAMES = 300
 SECONDS_MAX = 90
 KILLED_AFTER_SECONDS = (2, 1, 3)
@@ -46,7 +51,7 @@ def connect(port):
 
 
 def change(rng, client):
-    """Makes one change, of any type and by any kind of command."""
+    """Makes one change, of any type and by any kind of command. Returns whether Redis still accepts writes."""
 
     def key(kind):
         return f"{kind}:{rng.randrange(NAMES)}"

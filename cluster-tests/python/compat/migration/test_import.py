@@ -1,4 +1,10 @@
-"""Checks imports from a running Redis, or from the server that REDIS_SERVER names."""
+"""Checks imports from a running Redis, or from the server that REDIS_SERVER names.
+
+`quorate import` copies the keys as a replica would. With --follow, it keeps applying the changes. With --cut-over,
+it makes Redis refuse writes, imports the last changes, and compares the two sides.
+
+The expected exit statuses are 1 for an error, 4 for a conflict, and 6 if the command may have been applied in part.
+"""
 
 import contextlib
 import signal
@@ -372,6 +378,8 @@ def test_the_cut_over_accepts_every_type(pair):
 
 
 def test_the_ledger_survives_compaction(pair):
+    # The ledger is the import's stored record of the keys that it has written, and may therefore delete.
+    # Each small batch adds to the ledger, until it is compacted.
     pair.target().set("own", 1)
     with pair.following():
         for key in range(90):

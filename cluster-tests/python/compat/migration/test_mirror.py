@@ -1,4 +1,10 @@
-"""Checks `quorate mirror` and `quorate export --rdb` with Redis, or with the server that REDIS_SERVER names."""
+"""Checks `quorate mirror` and `quorate export --rdb` with Redis, or with the server that REDIS_SERVER names.
+
+The mirror copies the cluster's keys to that server, and then keeps copying their changes. On the first SIGINT, it
+waits for the last changes, and on the second it gives up.
+
+The expected exit statuses are 1 for an error, 4 for a conflict, and 6 if the command may have been applied in part.
+"""
 
 import contextlib
 import pathlib

@@ -72,6 +72,7 @@ def round_trip(testbed, waits_for_mirror):
     await_writes(writer)
     writer.stop()
     if waits_for_mirror:
+        # On SIGTERM, the mirror copies the remaining changes before it exits.
         mirror.popen.terminate()
         mirror.popen.send_signal(signal.SIGCONT)
         mirror.finish(WAIT_SECONDS_MAX)

@@ -2,6 +2,9 @@
 
 A driver is a process that executes a test's requests with one client (see harness.py). The packages' own tests run in
 copies without the sources, so that they can only import what was installed.
+
+A target is a client in one mode (standalone, cluster or sentinel). The origin is the HTTP server from which the
+drivers load missing keys. `installed` is the directory in which the packages are installed.
 """
 
 import asyncio

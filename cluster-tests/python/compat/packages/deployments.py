@@ -57,6 +57,7 @@ def application_token(cluster):
 def owns_port(process, port):
     """Returns whether the process has a TCP socket with this local port."""
     rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    # Column 1 is the local address, with the port in hex, and column 9 is the socket's inode.
     sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
     for descriptor in Path(f"/proc/{process.popen.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):

@@ -15,6 +15,7 @@ from python_driver.cache import CONCURRENCY_MAX, CONFIG, LoadError, SyncDriver
 
 import quorate
 
+# The names under which a reply reports the errors of loads, invalidations and locks.
 ERRORS = {
     LoadError: "load",
     quorate.WaitTimeout: "wait-timeout",
@@ -44,6 +45,7 @@ def describe_error(request, error):
 
 
 async def execute(driver, request):
+    # With `copies`, the request runs that many times concurrently, and the result is a list.
     if copies := request.pop("copies", None):
         return await asyncio.gather(*(execute(driver, request) for _ in range(copies)))
 

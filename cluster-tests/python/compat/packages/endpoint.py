@@ -32,7 +32,10 @@ class Response:
 
 
 def success(document, **headers):
-    """Returns a stored result. The names of the headers have underscores in place of hyphens."""
+    """Returns a success that is marked as stored, which means that it is the result of every attempt of its call.
+
+    The names of the headers have underscores in place of hyphens.
+    """
     headers = {"content_type": "application/json", "x_quorate_stored": "true"} | headers
     return Response(200, json.dumps(document).encode(), {name.replace("_", "-"): headers[name] for name in headers})
 
@@ -133,6 +136,8 @@ class Endpoint:
     def __init__(self, node_port, script=None, *, background_script=None, prefix="", tls=None):
         self.node_port = node_port
         self.script = script or forward
+        # `prefix` is a path before every route, as behind a reverse proxy. `tls` is a server's
+        # `SSLContext`.
         self.background_script = background_script or forward
         self.prefix = prefix
         self.tls = tls

@@ -5,7 +5,8 @@ executes them with one client. A `Target` is a client in one mode (standalone, c
 drivers. A `Proxy` between a driver and a node counts requests and injects network faults.
 
 On a cache miss, a driver's loader fetches the value from the `Origin`, which stands for the application's database.
-That fetch is a `Load`, and the scenario decides when and how it completes.
+That fetch is a `Load`, and the scenario decides when and how it completes. The loading caller has the key's fill
+lease, which is the exclusive right to store the result.
 """
 
 import asyncio
@@ -34,7 +35,8 @@ LONG_MS = 60_000
 SHORT_MS = 3_000
 REPLY_BYTES_MAX = 64 << 20
 
-# These match HTTP, RESP2 and RESP3.
+# These two match a request (over RESP, only CACHE.GET), and a miss that grants no fill lease, in HTTP,
+# RESP2 and RESP3.
 REQUEST = re.compile(rb"(?i)CACHE\.GET| HTTP/1\.1\r\n")
 MISS_WITHOUT_LEASE = re.compile(rb"\*2\r\n(?:\$-1\r\n|_\r\n){2}|HTTP/1\.1 404")
 # An HTTP client reads a key plainly before it requests the lease. Only the second miss shows that the caller waits.
@@ -81,13 +83,17 @@ class Proxy:
     """Forwards connections to a node. It counts requests and misses, and injects network faults."""
 
     def __init__(self, target):
+        # The node's port.
         self.target = target
         self.requests = 0
         self.misses = 0
         self.sent = bytearray()
+        # While `silent`, the data in both directions is discarded. `dropped` counts the discarded reads.
         self.silent = False
         self.dropped = 0
         self.writers = set()
+        # When this is set, the replies on the connection of the next request are kept in `delayed`, until
+        # `deliver_delayed_replies`.
         self.delay_next_reply = False
         self.delayed = {}
 
@@ -300,7 +306,7 @@ class Driver:
 
 
 class Target:
-    """A client in one mode. Its scenarios run one after another, and reuse the drivers that have default settings."""
+    """A client in one mode. A scenario reuses the drivers with default settings that earlier ones have left idle."""
 
     def __init__(self, client, mode, program, nodes, origin):
         self.client = client
@@ -336,7 +342,8 @@ class Target:
 
         defaults = {"client": self.client, "origin": self.origin.url, "lease_ms": LONG_MS, "timeout_ms": LONG_MS}
         if self.is_http:
-            # A busy machine must not cause hedges in the scenarios that count requests.
+            # A busy machine must not cause hedges (further requests after a silence) in the scenarios that
+            # count requests.
             defaults |= {"endpoints": addresses, "hedge_delay_ms": LONG_MS}
         else:
             defaults |= {"mode": self.mode, "addresses": addresses, "service": "quorate"}
@@ -361,7 +368,10 @@ class Scenario:
         self.tag = self.name("user:42")
         self.loads = []
         self.blocked_loads = asyncio.Queue()
+        # Called with each load. By default, the load stays blocked, and `next_load` returns it.
         self.loader = self.blocked_loads.put_nowait
+        # The drivers that return to the target if the scenario passes, and those that end with the
+        # scenario.
         self.reusable = []
         self.disposable = []
         self.closed_ports = []

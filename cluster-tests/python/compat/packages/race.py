@@ -2,6 +2,9 @@
 
 A read is stale if it returns an older row than one whose invalidation had returned before the read began. Fill leases
 must prevent that, whereas plain GET and SET must show it. test_scenarios.py runs these races for each client.
+
+A fill lease is a reader's exclusive right to store the row that it loads after a miss, and an invalidation revokes
+it. The argument `s` is a `Scenario` of harness.py, and a driver is a process that uses the client.
 """
 
 import asyncio

@@ -10,6 +10,10 @@ key while its own process is already loading it.
 
 Where time must pass, a scenario lets another caller wait until its deadline. That timeout also shows that the caller
 could not get the lease or the lock.
+
+A fill stores the result of a load. A call that fails open returns its loader's result if the cache is unavailable.
+With `refresh_ms`, a hit whose remaining TTL is shorter than that is loaded again. A lock's fence is its fencing
+token, and a fenced write succeeds only while the lock is still held.
 """
 
 import time
@@ -76,6 +80,8 @@ async def miss_loads_and_hit_does_not(s):
 async def hit_equals_miss(s):
     a = await s.driver()
     s.loads_return("value")
+    # With `lossy`, the loader returns a value that JSON does not preserve, and the driver prints the
+    # result.
     miss = await a.get(s.key, lossy=True)
     equal(await a.get(s.key, lossy=True), miss, "the hit")
     s.expect_loads(1)
@@ -314,6 +320,7 @@ async def renewal_does_not_revive_a_revoked_lease(s):
 async def refused_fill_raises_and_releases_the_lease(s):
     a = await s.driver()
     s.loads_return("value")
+    # A tag has at most 255 bytes, so the server refuses to store the value.
     await a.get(s.key, tags=["t" * 300], fail_open=True).raises("other")
     await expect_released(s, s.key)
 
@@ -339,6 +346,7 @@ async def one_string_is_one_tag(s):
     a = await s.driver()
     s.loads_return("value")
     await a.get(s.key, tags=s.tag)
+    # This invalidates each character as a tag, in case the client has treated the string as a list.
     await s.command("CACHE.INVALIDATE", "TAG", *s.tag)
     await s.expect_stored(s.key, "value")
     await s.command("CACHE.INVALIDATE", "TAG", s.tag)
@@ -653,7 +661,8 @@ async def failing_open_stops_waiting_for_the_cache_until_it_returns(s):
         equal(await a.get(s.name("bypassed"), fail_open=True), "value")
         if s.target.has("batches"):
             equal(await a.get_many([s.name("bypassed")], fail_open=True), {s.name("bypassed"): "value"})
-    # Only the probe sends anything. Each call that waited would send its request, or the handshake of a connection.
+    # After three failures, only the client's background check of the cache sends anything. Each call that
+    # waited would send its request, or the handshake of a connection.
     messages = a.proxy.dropped - dropped_before
     assert messages < 10, f"the calls sent {messages} messages after three failures"
     await a.get(s.key).raises("unavailable")
@@ -695,6 +704,7 @@ async def wrong_type_does_not_fail_open(s):
 @scenario
 async def refused_invalidation_raises(s):
     a = await s.driver()
+    # A tag has at most 255 bytes.
     await a.send("invalidate", tags=["t" * 300]).raises("other")
 
 

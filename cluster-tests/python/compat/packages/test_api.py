@@ -269,6 +269,7 @@ async def test_watch_reports_the_changes_under_its_prefix(s):
 async def test_watch_resumes_without_a_gap(s):
     """The first node's connection breaks, and the second's becomes silent. Keys are written in each interruption."""
     proxies = [await s.proxy(node) for node in s.target.nodes]
+    # None selects the client's default, instead of the harness's long delay before it tries another node.
     a = await s.client(*proxies, hedge_delay_ms=None)
     watch = a.send("watch", prefix=s.name(""))
     await watch

@@ -2,6 +2,10 @@
 
 Most scenarios give the client a made-up topology whose nodes are endpoints of endpoint.py, so that they see where each
 call goes. The argument `s` is a `Scenario` of harness.py.
+
+An endpoint records the application's requests as `attempts`, and those together with the client's own as
+`requests`. A client must send its token and calls to a discovered address only after /readyz there has shown the
+cluster's id.
 """
 
 import asyncio
@@ -70,7 +74,10 @@ async def read_until(driver, keys, condition, description):
 
 
 async def use_for_writes(s, driver, node):
-    """The first write causes a probe, which would otherwise be the request that meets the scenario's fault."""
+    """Waits until the client uses the node, and makes a first write.
+
+    Before that write, a client reads the cluster's clock at /readyz. That request must not meet the scenario's fault.
+    """
     await read_until(driver, [s.key], lambda: node.attempts, "the node to be used")
     await driver.incr(s.name("first"))
 
@@ -81,6 +88,7 @@ async def test_client_outlives_its_only_given_endpoint(s):
     a = await s.client(proxy, discovery=True)
     reads = 0
     while proxy.sent.count(b"GET /v1/kv/") == reads:
+        # There are at most 20 reads per second. The loop ends when one of them bypasses the proxy.
         assert reads < STEP_SECONDS_MAX * 20, "no call went to a discovered node"
         await a.send("kv_get", key=s.key)
         reads += 1

@@ -197,7 +197,9 @@ def test_node_that_resumes_after_its_requests_have_expired_applies_nothing_again
             assert writes, f"the paused node has no write of {client}"
             delayed += writes
 
-        # The latest write is repeated at another node until it is refused, so the cluster has no record of any.
+        # A write states until when it is valid. The write with the latest such time is repeated at another
+        # node until it is refused as expired (410). All have then expired, so the cluster may forget that
+        # it applied them.
         latest = max(delayed, key=lambda attempt: int(attempt.headers["x-quorate-valid-until-ms"]))
         latest.endpoint.node_port = run.cluster.node(2).http
 
@@ -272,7 +274,7 @@ def test_share_of_hedged_calls_without_faults(execute):
             await workload.progress(ITERATIONS)
         await run.finish(workload, "no fault")
 
-        # The workload's own first write and last reads use the first driver.
+        # The workload's own first write and last reads use the first driver, and are counted under None.
         workload.calls[next(iter(drivers))] += workload.calls.pop(None)
         for client, calls in workload.calls.items():
             hedges = sum(proxy.sent.count(b" /v1/") for proxy in proxies[client]) - calls

@@ -4,8 +4,15 @@ The clients connect to the endpoints of endpoint.py, where a script decides what
 each HTTP request of a call. A hedge is an attempt that a client sends because the earlier ones are silent. The argument
 `s` is a `Scenario` of harness.py.
 
-A time is asserted only as a lower limit, which a busy machine cannot violate. Where a client must not wait, the test
-makes that wait longer than `STEP_SECONDS_MAX`, the harness's timeout for each step of a scenario.
+Apart from generous timeouts, a delay is asserted only as a lower limit, which a busy machine cannot violate. Where
+a client must not wait, the test makes that wait longer than `STEP_SECONDS_MAX`, the harness's timeout for each step
+of a scenario.
+
+A write states its validity: the cluster time (the cluster's replicated clock) after which it must be refused. A
+client learns that clock from a probe, which is a request for /readyz before its first write. A stored response is
+one that the cluster has recorded for the write's idempotency key, so it settles the outcome of all attempts. The
+hedge budget limits hedges to about a tenth of the calls, plus a burst. A read with `?fill=` requests the exclusive
+right to load a missing key, and a fill stores the loaded value.
 """
 
 import asyncio
@@ -39,6 +46,7 @@ TIMEOUT_MS = 4_000
 # Even half of this timeout, after which a call hedges regardless of the budget, is longer than a step.
 ENDLESS_MS = 200_000
 HEDGE_MS = 100
+# A write's validity ends this long after the deadline of its call.
 VALIDITY_MARGIN_MS = 2_000
 TOKEN = "qrt_secret-0123456789abcdef"
 
@@ -108,6 +116,7 @@ async def test_every_write_is_repeated_unchanged_and_applied_once(s):
 
         headers = endpoint.attempts[0].headers
         assert "x-quorate-valid-until-ms" in headers, f"{call.description} states no validity"
+        # 128 random bits take 22 characters in base64.
         assert len(headers["idempotency-key"]) >= 22 and headers["idempotency-key"] not in keys
         keys.add(headers["idempotency-key"])
         return result
@@ -144,6 +153,7 @@ async def test_validity_comes_from_the_cluster_time_and_a_monotonic_clock(s):
     excess_ms = first - (cluster_ms + timeout_ms + VALIDITY_MARGIN_MS)
     assert abs(excess_ms) <= elapsed_ms + 2, f"the validity is wrong by {excess_ms} ms"
     assert idle_ms - 2 <= second - first <= (time.monotonic() - start) * 1000 + 2, f"it advanced by {second - first} ms"
+    # A client gives the node four fifths of its timeout, so that a refusal arrives before the deadline.
     equal(milliseconds(endpoint.attempts[0].query["timeout"]), timeout_ms * 4 // 5, "the timeout in the query")
     equal([request.headers.get("authorization") for request in endpoint.requests], [None] + [f"Bearer {TOKEN}"] * 2)
 
@@ -298,6 +308,7 @@ async def test_failed_endpoint_is_avoided_for_a_while(s):
         assert time.monotonic() - start < 30, "the first endpoint is not used again"
         await a.send("kv_get", key=s.key)
         await asyncio.sleep(0.1)
+    # A failed endpoint is avoided for 5 s.
     expect_not_before(first.attempts[1], start, 5)
 
 
@@ -380,6 +391,7 @@ async def test_first_attempt_can_still_win_after_many_hedges(s):
     a = await s.client(endpoint, hedge_delay_ms=HEDGE_MS, timeout_ms=ENDLESS_MS)
     call = a.send("kv_get", key=s.key)
     await until(lambda: len(endpoint.attempts) >= 10, "nine hedges")
+    # A call has at most 8 attempts in flight.
     await until(lambda: len(endpoint.open_attempts()) <= 8, "the oldest hedges to be cancelled")
 
     released.set()
@@ -398,7 +410,8 @@ async def test_slow_cluster_gets_a_tenth_more_requests(s):
 
     calls = 1 + concurrency * rounds
     hedges = sum(len(endpoint.attempts) for endpoint in endpoints) - calls
-    # The probe counts as a call too.
+    # The budget allows 10 hedges, one more for each concurrent call, and one for every ten calls. The probe
+    # counts as a call too.
     assert 10 <= hedges <= 10 + concurrency + (calls + 1) / 10, f"{calls} calls caused {hedges} hedges"
     return f"{calls} slow calls caused {hedges} hedges"
 
@@ -461,6 +474,7 @@ async def test_large_upload_is_not_silence(s):
     a = await s.client(endpoint, hedge_delay_ms=HEDGE_MS)
     start = time.monotonic()
     await write(a, s.key, "x" * (3 << 20))
+    # Each MiB of the body extends the hedge delay by a second.
     expect_not_before(endpoint.attempts[1], start, 3)
 
 

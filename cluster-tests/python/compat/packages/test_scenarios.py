@@ -1,6 +1,8 @@
 """Runs scenarios.py and race.py for the clients of --clients, in the modes of --modes.
 
 It also measures how long a cache hit takes through each client, compared with a plain GET.
+
+A mode is standalone, cluster or sentinel, and a target is one client in one mode. HTTP clients have only the first.
 """
 
 import asyncio

@@ -20,6 +20,7 @@ COUNTER, REGISTER = "counter", "register"
 PAUSE_SECONDS = 0.05
 
 
+# `slots` is the cluster's list of slot ranges, each with the group that owns it.
 def keys_in_two_groups(prefix, slots):
     """Returns two keys in different groups, unless the cluster has only one."""
     keys = [f"{prefix}-{index}" for index in range(100)]
@@ -134,6 +135,7 @@ class Workload:
             client, driver, "kv_cas", key=REGISTER, version=str(version), value=encode_value(new)
         )
         output = written(result["version"]) if result else {"mismatch": {"current": None}}
+        # The records have the format of the checker, a program that tests a history for linearizability.
         self.record(span, REGISTER, "cas", {"expect": {"version": version}, "value": new}, output)
         self.writes[REGISTER] += bool(result)
 

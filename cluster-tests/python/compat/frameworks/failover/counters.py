@@ -1,6 +1,10 @@
 """The clients that increment a counter, each in a thread: Django's cache, and redis-py with each way to reach the cluster.
 
 Usage: counters.py HAPROXY_PORT PORT,PORT,PORT CLIENT…      (ignores the names of other clients)
+
+test_failover.py runs this program, and writes the modules `settings`, `sentinel_client` and `cluster_client` from
+the examples in the documentation. A probe is a client that increments more often, or waits longer, in order to
+measure a pause.
 """
 
 import os

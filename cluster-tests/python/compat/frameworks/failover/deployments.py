@@ -44,6 +44,8 @@ class Quorate(Deployment):
         return node.resp
 
     def ports(self, node):
+        # Maps the ports in the guide's examples (Redis and Sentinel protocol, Redis Cluster, HTTP) to the
+        # node's.
         return {"7270": node.resp, "7370": node.resp_cluster, "7070": node.http}
 
     def processes(self, node):
@@ -101,6 +103,8 @@ class RedisWithSentinel(Deployment):
         return self.sentinel_ports[node]
 
     def ports(self, node):
+        # The examples find the master at port 7270. The clients of the other two ports are not run with
+        # Redis.
         return {"7270": self.sentinel_port(node), "7370": 0, "7070": 0}
 
     def processes(self, node):

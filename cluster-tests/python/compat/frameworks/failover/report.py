@@ -28,6 +28,7 @@ from pathlib import Path
 
 MESSAGE_CHARS_MAX = 90
 
+# A fault lasts until the clients have recovered. `nodes` are the names of the nodes that it hit.
 Fault = namedtuple("Fault", "start end kind nodes")
 Event = namedtuple("Event", "time kind id detail")
 
@@ -55,6 +56,8 @@ def count_jobs(events, row_at):
 
 
 def count_increments(events, row_at):
+    # `value` is the last value returned. Each of the `failures` since then may have incremented the
+    # counter.
     value, failures = 0, 0
     for event in events:
         if event.kind == "error":
@@ -70,8 +73,11 @@ def add_client(directory, client, faults, rows):
     lines = read_lines(directory / client)
     events = [Event(float(time), kind, float(id_), " ".join(detail)) for time, kind, id_, *detail in lines]
     name, node = ("surviving", client) if client.startswith("node-") else (client, None)
+    # An unnamed `Row()` discards what is counted in it: here, a fault of the client's own node.
     faults = [(fault, Row() if node in fault.nodes else rows[name, fault.kind]) for fault in faults]
 
+    # A time belongs to the first fault that had not ended by then. Times after the last fault are
+    # discarded.
     def row_at(time):
         return next((row for fault, row in faults if time <= fault.end), Row())
 

@@ -17,6 +17,7 @@ from support.prerequisites import npm_install, require, virtual_environment
 from support.processes import free_port, wait_until
 
 HERE = Path(__file__).parent
+# How long the majority of the nodes stays down.
 OUTAGE_SECONDS = 20
 # Celery's delay between connection attempts grows to 32 s.
 RESUME_SECONDS_MAX = 60
@@ -115,6 +116,7 @@ def test_clients_resume(testbed, options):
     shutil.copy(HERE.parent / "js/package.json", testbed.directory)
     modules = npm_install(testbed.directory, "--omit=optional")
     python = virtual_environment(testbed.directory / "venv", "--requirement", HERE / "requirements.txt")
+    # With --reference, the same faults hit Redis with Sentinel, for comparison.
     deployment = RedisWithSentinel(testbed) if options.reference else Quorate(testbed)
     nodes = deployment.nodes
     master = deployment.await_master()

@@ -5,6 +5,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Cluster, Redis } = require("ioredis");
 
 const CASE_MS_MAX = 10_000;
+// test_js.py passes two ports: that of a standalone server, and that of a Redis Cluster.
 const [standalonePort, cluster] = process.argv.slice(2).map(Number);
 const opened = [];
 

@@ -43,6 +43,7 @@ const count = async (sockets) => (await sockets.fetchSockets().catch(() => [])).
 async function emitUntilReceived(room, from, { client }, event, payload) {
   let received;
   client.once(event, (...all) => (received = all));
+  // `emit` always returns true, so each poll emits again until the event has been received.
   await until(() => received || !from.server.to(room).emit(event, payload));
   assert.deepStrictEqual(received, [payload]);
 }

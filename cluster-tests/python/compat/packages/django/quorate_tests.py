@@ -1,4 +1,8 @@
-"""Tests of `get_or_set` that Django lacks. Its asynchronous cache tests cover only the dummy backend."""
+"""Tests of `get_or_set` that Django lacks. Its asynchronous cache tests cover only the dummy backend.
+
+On a miss, `QuorateCache` takes a fill lease, so that only one caller computes ("loads") the default and stores
+("fills") it. A write to the key revokes the lease. The other callers wait for the value.
+"""
 
 import threading
 import uuid
@@ -41,6 +45,8 @@ class GetOrSetTests(SimpleTestCase):
         def report_miss(client, *command, **options):
             commands.append(command)
             reply = execute(client, *command, **options)
+            # CACHE.GET returns neither a value nor a fill token if another caller is already loading the
+            # key.
             if reply == [None, None]:
                 missed.release()
             return reply
@@ -119,6 +125,7 @@ class GetOrSetTests(SimpleTestCase):
             self.get_or_set(f"{self.key} with spaces", 1)
 
     def test_caller_runs_its_own_default_after_waiting(self):
+        # This takes the key's fill lease, the exclusive right to load it, as another process would.
         cache._cache.get_client().execute_command("CACHE.GET", cache.make_key(self.key), "FILL", 60_000)
         self.assertEqual(self.get_or_set(self.key, "own", using=backend(wait=0.05)), "own")
         self.assertNotIn(self.key, cache)

@@ -1,3 +1,6 @@
+// These are the operations that read a key and load it on a miss. A fill lease is the exclusive right to store
+// the loaded value.
+
 package main
 
 import (
@@ -29,6 +32,8 @@ func (d *driver) getOrLoad(r request) (any, error) {
 		LoadMax:   duration(d.config.LoadMaxMs),
 	}
 
+	// JSON does not preserve the type of this value. The scenarios check that a miss returns it in the same
+	// form as a hit.
 	if r.Lossy {
 		value, err := quorate.GetOrLoad(ctx, d.client, string(r.Key), options, func(context.Context) (any, error) {
 			_, err := d.load(r)
@@ -72,6 +77,8 @@ func zeroDisables(ms *int64) time.Duration {
 	return duration(orElse(ms, 0))
 }
 
+// load fetches the key from the origin, an HTTP server of the test that stands for the application's
+// database.
 func (d *driver) load(r request) (json.RawMessage, error) {
 	body, err := json.Marshal(object{"id": r.ID, "keys": []key{r.Key}})
 	if err != nil {

@@ -17,6 +17,8 @@ import (
 	"example.com/quorate"
 )
 
+// config is the argument CONFIG. Origin is the URL of the test's server from which missing keys are loaded.
+// The other fields are options of the client or of its GetOrLoad.
 type config struct {
 	Origin       string   `json:"origin"`
 	Endpoints    []string `json:"endpoints"`
@@ -68,7 +70,8 @@ func newDriver(text string) (*driver, error) {
 	return d, err
 }
 
-// executeCopies returns the results of all copies, or the error of the first one that has failed.
+// executeCopies executes the request r.Copies times concurrently, and returns the list of results, or the
+// error of the first copy that has failed. Without Copies, it returns the result of one execution.
 func (d *driver) executeCopies(r request) (any, error) {
 	if r.Copies == 0 {
 		return d.execute(r)

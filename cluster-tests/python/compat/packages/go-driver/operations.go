@@ -1,3 +1,6 @@
+// This file executes each request of a test scenario with the Go client. ../README.md lists the operations
+// and their results.
+
 package main
 
 import (
@@ -51,6 +54,8 @@ func (d *driver) execute(r request) (any, error) {
 	case "remove_voter":
 		return true, d.client.RemoveVoter(ctx, r.Group, r.Node)
 	case "debug_strings":
+		// A test checks that the token is in none of these. For an unexported field, fmt cannot call the value's
+		// formatting methods.
 		text := ""
 		for _, subject := range []any{d.client, d.options, &d.options, struct{ hidden quorate.Options }{d.options}} {
 			text += fmt.Sprintf("%v %+v %#v %s %q\n", subject, subject, subject, subject, subject)
@@ -201,6 +206,7 @@ func (d *driver) scan(r request) (any, error) {
 	return entries, scanner.Err()
 }
 
+// handleOf returns the lock or the watch that was created by the request whose id is r.Handle.
 func handleOf[T any](d *driver, r request) (T, error) {
 	stored, _ := d.handles.Load(r.Handle)
 	handle, ok := stored.(T)

@@ -1,3 +1,6 @@
+// These are the JSON forms of the requests that the test scenarios send to the driver, and of its replies.
+// ../README.md describes them.
+
 package main
 
 import (
@@ -11,7 +14,9 @@ import (
 
 type object map[string]any
 
-// request is a request of a scenario, or an operation or a comparison inside one.
+// request is a request of a scenario, or an operation or a comparison inside one. Copies is the number of
+// concurrent executions. Handle is the id of the request that created a lock or a watch. Count is a number
+// of watch events, or of timed reads. Lossy makes the loader return a value that JSON does not preserve.
 type request struct {
 	ID     int64  `json:"id"`
 	Op     string `json:"op"`
@@ -104,6 +109,7 @@ func (r request) value() (any, error) {
 
 func (r request) options() []quorate.Option {
 	var options []quorate.Option
+	// A touch takes its TTL as an argument instead.
 	if r.TTLMs != nil && r.Op != "touch" && r.Op != "kv_touch" {
 		options = append(options, quorate.TTL(duration(*r.TTLMs)))
 	}
@@ -163,6 +169,7 @@ func eventReply(event quorate.Event) object {
 	if event.Type != quorate.EventReset && event.Type != quorate.EventInvalidate {
 		reply["key"] = key(event.Key)
 	}
+	// The format is 0 if the event has no value.
 	if event.Value.Format() != 0 {
 		reply["value"] = valueReply(event.Value)
 	}
@@ -184,7 +191,8 @@ func replyOf(op string, result any, err error) object {
 	return reply
 }
 
-// errorName returns the kind of an error. The operations that the Redis drivers have too use their coarser names.
+// errorName returns the name under which a reply reports an error. Loads, invalidations and locks are also
+// tested with Redis clients, so their errors get the few names that those clients can distinguish.
 func errorName(op string, err error) string {
 	var failure *quorate.Error
 	if errors.Is(err, errLoad) {

@@ -13,9 +13,11 @@ import sys
 import time
 from urllib.parse import urlsplit
 
+# The driver's configuration, which harness.py passes as the only argument.
 CONFIG = json.loads(sys.argv[1])
 # Each concurrent request may need a thread and a connection.
 CONCURRENCY_MAX = 1000
+# `hit_cost` alternates between this many plain reads and this many hits of `get_or_load`.
 HIT_COST_ROUND = 20
 
 
@@ -44,6 +46,8 @@ def load_many(request, keys):
 
 def load(request):
     value = load_many(request, [request["key"]]).get(request["key"])
+    # JSON does not preserve the `lossy` value. The scenarios check that a miss returns it in the same form
+    # as a hit.
     return {1: (1, 2)} if request.get("lossy") else value
 
 

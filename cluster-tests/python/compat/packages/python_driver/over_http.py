@@ -149,7 +149,8 @@ CALLS = {
     "kv_txn": lambda client, request: client.transaction(**read_transaction(request)),
     "voters": lambda client, request: client.voters(request["group"]),
 }
-# These are the other operations whose errors `describe_error` names. Loads and locks have the names of the Redis drivers.
+# These are the other operations whose errors `describe_error` names. For all remaining ones, such as loads
+# and locks, driver.py uses the same error names as with redis-py.
 OTHER_OPERATIONS = {"kv_scan", "watch", "watch_next", "watch_close", "invalidate_prefix", "add_voter", "remove_voter"}
 
 

@@ -20,6 +20,7 @@ from python_driver.cache import CONCURRENCY_MAX, CONFIG, AsyncDriver, SyncDriver
 
 
 class ReversedJson:
+    # A custom serializer, whose output a scenario can tell from the default's.
     def dumps(self, value):
         return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()[::-1]
 
@@ -35,6 +36,7 @@ def cache_options():
 def connect(library, mode):
     """Creates a client of `redis` or `redis.asyncio`."""
     addresses = [(host, int(port)) for host, port in (address.rsplit(":", 1) for address in CONFIG["addresses"])]
+    # The scenario wants redis-py's defaults, including the size of its connection pool.
     if CONFIG.get("has_default_client"):
         return library.Redis(host=addresses[0][0], port=addresses[0][1])
     timeout = CONFIG.get("timeout_ms", 10_000) / 1000
