@@ -13,7 +13,8 @@ pub(crate) const M_TOP_PAD: c_int = -2;
 pub(crate) const M_MMAP_THRESHOLD: c_int = -3;
 pub(crate) const M_ARENA_MAX: c_int = -8;
 
-/// The size and alignment of the heaps of an arena.
+/// The size and alignment of the heaps of an arena. An arena is one of glibc's independent memory pools,
+/// over which it spreads the threads.
 const HEAP_BYTES: usize = 64 << 20;
 
 mod ffi {

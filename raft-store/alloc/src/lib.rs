@@ -68,8 +68,9 @@ pub fn configure_malloc(cache_bytes: usize, heaps_max: Option<usize>, resident_b
     }
 }
 
-/// Returns the bytes that [`Allocator`] has handed out or caches. Unlike the resident size, they decrease as
-/// soon as memory is freed. Returns 0 if the process uses another allocator.
+/// Returns the bytes that [`Allocator`] has handed out or caches. Unlike the resident size, they decrease
+/// as soon as memory is freed. Returns 0 if the process uses another allocator, and in a simulation
+/// (`runs_inline`), where the number would be nondeterministic.
 pub fn allocated_bytes() -> u64 {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if !runs_inline() {

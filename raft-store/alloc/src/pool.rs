@@ -20,6 +20,7 @@ const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// A reused block is shrunk if it exceeds the request by more than 1/N, because it may store a long-lived
 /// value.
 const SLACK_DIVISOR: usize = 32;
+/// The alignment that `malloc` guarantees, in bytes.
 const MALLOC_ALIGN: usize = 2 * size_of::<usize>();
 
 /// Quorate's global allocator.
@@ -40,6 +41,7 @@ unsafe impl Send for PooledBlock {}
 struct BlockPool {
     blocks: [PooledBlock; BLOCKS_MAX],
     count: usize,
+    /// The limit on the total size of the pooled blocks.
     bytes_max: usize,
     /// Whether a block was reused since the last call of [`free_unused`].
     recently_used: bool,
@@ -61,7 +63,8 @@ impl BlockPool {
     };
 
     /// Takes the pooled block whose size is nearest to `bytes`, and the newest one if several are equally
-    /// near. Returns `None` if even that block is over a quarter larger or smaller.
+    /// near. All blocks that need no resizing count as exact. Returns `None` if even the nearest block is
+    /// over a quarter larger or smaller.
     fn take(&mut self, bytes: usize) -> Option<PooledBlock> {
         let distance = |at: &usize| match self.blocks[*at].bytes {
             has if fits(has, bytes) => 0,
@@ -92,10 +95,12 @@ impl BlockPool {
     }
 }
 
+/// Returns whether a block of `has` bytes can serve the request without being resized.
 fn fits(has: usize, requested: usize) -> bool {
     (requested..=requested + requested / SLACK_DIVISOR).contains(&has)
 }
 
+/// Returns whether blocks of this size go through the pool.
 fn is_reused(bytes: usize) -> bool {
     (LARGE_BLOCK_BYTES..=BLOCK_BYTES_MAX).contains(&bytes)
 }
@@ -178,6 +183,8 @@ unsafe fn dealloc_uncached(start: *mut u8, layout: Layout) {
         } else if is_reused(layout.size()) {
             return_to_pool(start);
         } else {
+            // A thread's cache has no capacity until it is opened, so the first free on each thread arrives
+            // here.
             thread_cache::open();
             glibc::free(start);
         }

@@ -26,6 +26,7 @@ struct ResidentLimit {
     /// `/proc/self/statm`. The file stays open, so that a check needs neither memory nor a free descriptor.
     statm: File,
     bytes_max: usize,
+    /// The bytes that were requested since the resident size was last checked.
     unchecked_bytes: AtomicUsize,
     /// The lowest resident size since the last trim.
     lowest_bytes: AtomicUsize,
@@ -115,6 +116,9 @@ impl ResidentLimit {
         let mut text = [0; 128];
         let len = self.statm.read_at(&mut text, 0).ok()?;
         let mut pages = str::from_utf8(&text[..len]).ok()?.split(' ');
+
+        // The fields of `statm` count pages: total, resident, and resident pages that are file-backed or
+        // shared.
         let resident: usize = pages.nth(1)?.parse().ok()?;
         let shared: usize = pages.next()?.parse().ok()?;
         Some(resident.saturating_sub(shared) * glibc::page_bytes())
