@@ -133,6 +133,7 @@ impl<T: Send + 'static> Drop for FreeOnDrop<T> {
 pub fn free(value: impl Send + 'static) {
     static QUEUE: Semaphore = Semaphore::const_new(BACKGROUND_FREES_MAX);
     if Handle::try_current().is_err() {
+        // Returning drops the value here, as does a full queue below.
         return;
     }
     if runs_inline() {

@@ -133,6 +133,7 @@ impl Key {
     /// same slot. `owner` stands for the requesting user, and is below [`IDEMPOTENCY_RECORDS`]. Each owner
     /// has an internal namespace of its own, so that the memory of its records can be counted.
     pub fn idempotency_record(&self, owner: NamespaceId, request: &[u8]) -> Self {
+        // The hash tag in braces puts the record's key into the slot of this key.
         let user_key = [&b"{"[..], &tag_of(self.slot()), b"}", request].concat();
         Self::copy_of(owner | IDEMPOTENCY_RECORDS, &user_key, self.slot(), |parts| parts.concat().into())
     }

@@ -7,6 +7,7 @@
 //! - A *session* stores a group's replies to one node's proposals, until that node acknowledges them.
 //! - A *dry run* executes commands on a scratch map, so that their results can be committed afterwards.
 //! - A *staged* value or key has been sent to a group in advance, and is not visible yet.
+//! - An *incarnation* of a node is one run of its process.
 
 /// Longest key, in bytes, without its namespace.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
@@ -104,12 +105,13 @@ pub const INVALIDATIONS_BYTES_MAX: usize = 8 << 20;
 /// those commands emit their own events instead, which name the resulting writes and not the original
 /// commands.
 pub const CARRIED_EVENTS_BYTES_MAX: usize = 1 << 20;
-/// When the commands of a log entry have charged this many bytes to their budgets, the entry's remaining
-/// commands are rejected and proposed again.
+/// The commands of a log entry charge the bytes of their replies, and of the data that they add, to
+/// budgets. When they have charged this many bytes, the entry's remaining commands are rejected and
+/// proposed again.
 pub const ENTRY_BUDGET_BYTES: usize = 8 << 20;
-/// The work after which a log entry defers its expensive commands, and that a transaction may do in addition
-/// to its two most expensive commands. Work is counted in bytes that are compared, copied or decompressed, at
-/// about 1 ns each.
+/// The work after which a log entry defers its expensive commands. A transaction may do this much work in
+/// addition to twice that of its most expensive command. Work is counted in bytes that are compared, copied
+/// or decompressed, at about 1 ns each.
 pub const WORK_BYTES_MAX: usize = 32 << 20;
 /// The work of visiting one element of a collection, in addition to its length.
 pub const ELEMENT_WORK_BYTES: usize = 16;
@@ -132,7 +134,7 @@ pub const MEMBER_WORK_BYTES: usize = 256;
 /// ones wait, and a larger one is prepared alone.
 pub const TXN_PREPARED_BYTES_MAX: usize = 48 << 20;
 /// The most bytes that a changed collection counts towards [`TXN_PREPARED_BYTES_MAX`]. Its write intent
-/// shares all unchanged pages with the stored collection.
+/// (the prepared new version) shares all unchanged pages with the stored collection.
 pub const TXN_PREPARED_COLLECTION_BYTES_MAX: usize = 16 << 10;
 /// The most commit and abort records of cross-group transactions that a group stores.
 pub const TXNS_DECIDED_MAX: usize = 65_536;
@@ -157,7 +159,8 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 pub const DIFF_WINDOW_ITEMS: usize = 4096;
 /// The most values that are staged in one group at a time.
 pub const STAGED_VALUES_MAX: usize = 1024;
-/// The most staged values in one group that may belong to the imports and mirrors of one namespace.
+/// The most staged values in one group that may belong to the imports and mirrors (continuous copies from
+/// another cluster) of one namespace.
 pub const STAGED_IMPORTS_MAX: usize = STAGED_VALUES_MAX / 4;
 /// How long a group keeps a staged value after its latest chunk, in ms of group time.
 pub const STAGED_VALUE_TTL_MS: u64 = 60_000;
@@ -184,7 +187,8 @@ pub const LONG_ENTRY_COMMANDS: usize = 512;
 pub const LONG_ENTRY_BYTES: usize = 256 << 10;
 /// A log entry with at least this much [work](WORK_BYTES_MAX) is slow to apply, so the task yields after it.
 pub const LONG_ENTRY_WORK_BYTES: usize = 1 << 20;
-/// A received log entry with fewer bytes than this is copied out of its read buffer.
+/// A received log entry with fewer bytes than this is copied out of its read buffer, which it would
+/// otherwise keep alive.
 pub const DETACHED_BYTES_MAX: usize = 16 << 10;
 /// Longest time to live, in milliseconds (100 years): larger ones are refused.
 pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
@@ -219,7 +223,7 @@ pub const SCAN_BYTES_MAX: usize = 8 << 20;
 /// power of two, because sled stores two chunks in one disk slot of 2^n or 3 × 2^n bytes. Two chunks that
 /// do not compress then just fit into such a slot.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 252 << 10;
-/// The bytes of a string that a preview shows.
+/// The bytes of a string that a preview returns: a read of only the beginning of a value.
 pub const PREVIEW_BYTES: usize = 128;
 /// The largest snapshot chunk that the snapshot store takes, in bytes before compression. The largest chunk
 /// is a header with the invalidations and the namespaces. Large values span several chunks.

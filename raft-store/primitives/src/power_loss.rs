@@ -12,6 +12,7 @@ pub struct TestRng(pub u64);
 impl TestRng {
     /// Returns a number below `limit`.
     pub fn below(&mut self, limit: u64) -> u64 {
+        // A state of 0 would stay 0 forever.
         self.0 = self.0.max(1);
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;

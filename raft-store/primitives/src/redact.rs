@@ -4,7 +4,8 @@
 pub const MASK: &str = "***";
 
 /// Masks the user information and the query of a URL or address, which may be malformed. A password may
-/// contain any character, so everything up to the last `@` is masked.
+/// contain any character, so everything up to the last `@` is masked. In text without a scheme, only a
+/// `user:password@` is masked.
 pub fn redact_url(url: &str) -> String {
     let is_scheme = |text: &str| !text.contains([':', '@']);
     let start = url.find("://").filter(|end| is_scheme(&url[..*end])).map(|end| end + "://".len());

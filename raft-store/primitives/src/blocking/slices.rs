@@ -17,7 +17,10 @@ use tokio::task::spawn_blocking;
 use super::{FreeOnDrop, THREADS, compute, compute_threads, outcome, runs_inline};
 use crate::limits::{SHORT_JOB_SLICES, SLICE_STEPS, SLICED_JOBS_MAX};
 
+/// One permit for each job in progress, which limits the number of their threads.
 static JOBS: Semaphore = Semaphore::const_new(SLICED_JOBS_MAX);
+/// One permit for each job that continues beyond `SHORT_JOB_SLICES` slices. This limits the memory of long
+/// jobs.
 static LONG_JOBS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * compute_threads()));
 
 thread_local! {
@@ -30,8 +33,11 @@ struct Job {
     runtime: Handle,
     /// Closes when the caller no longer waits for the result.
     caller: oneshot::Sender<()>,
+    /// The number of slices that the job has completed.
     slices: u32,
+    /// The CPU permit, which the job gives up between slices.
     thread_permit: Option<SemaphorePermit<'static>>,
+    /// The permit of `LONG_JOBS`, which a long job keeps until it ends.
     long_permit: Option<SemaphorePermit<'static>>,
 }
 
@@ -52,6 +58,7 @@ impl Drop for JobGuard {
 /// If the work panics.
 pub async fn compute_sliced<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if runs_inline() {
+        // A simulation runs the work on the calling thread, without slices.
         return compute(work).await;
     }
     let work = FreeOnDrop(Some(work));

@@ -1,4 +1,18 @@
-//! The mutant catalogue: the number, name and description of each seeded bug.
+//! The mutant catalogue: the number, name and description of each seeded bug. A test activates one of them,
+//! to show that the test suite detects it.
+//!
+//! The descriptions use these terms:
+//! - *Group time* is a group's replicated clock, which alone determines expiry.
+//! - A *semi-sync* write is acknowledged before the replicas sync it, and an *async* one before it commits.
+//! - A *write intent* is a prepared write that stays invisible until its transaction commits.
+//! - A *resolver* is a group that determines a prepared transaction's outcome without its coordinator.
+//! - A *latch* makes other writes to a key wait while a transaction runs again after a conflict.
+//! - A *fill lease* is the exclusive right to fetch a missing key from its origin.
+//! - An *invalidation* deletes keys by tag or prefix.
+//! - A *staged* value is sent to a group in chunks, before the write that makes it visible.
+//! - A *proposal* is one attempt to execute a batch of commands. *Fencing* it makes its group refuse it.
+//! - A *delegated* proposal is one that another node executes and commits for the client's node.
+//! - A *checkpoint* is a frozen view of a group, from which a backup reads.
 
 use std::fmt;
 use std::str::FromStr;
