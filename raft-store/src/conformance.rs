@@ -145,6 +145,7 @@ async fn crash_between_install_and_purge_is_repaired_at_startup() {
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(50)));
 }
 
+// The numbered invariants in the panic messages are those of `docs/design/invariants.md`.
 #[tokio::test]
 #[should_panic(expected = "invariant 43")]
 async fn committed_entry_cannot_be_truncated() {

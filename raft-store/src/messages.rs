@@ -39,6 +39,8 @@ pub fn log_id(input: &mut Decoder) -> MessageResult<LogId> {
 pub fn put_vote(out: &mut Out, vote: &Vote) {
     put_u64(out, vote.leader_id.term);
     put_u64(out, vote.leader_id.node_id);
+
+    // In openraft, a vote is `committed` once a quorum has granted it, so that its node is the leader.
     out.push(u8::from(vote.committed));
 }
 

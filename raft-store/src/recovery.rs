@@ -1,4 +1,6 @@
-//! Replica recovery: reconciles a group's log with its snapshot before the group is opened.
+//! Replica recovery: reconciles a group's log with its snapshot before the group is opened. The module also
+//! inspects and changes the stored state of a *closed* replica, one for which no openraft instance is
+//! running.
 //!
 //! The log and the snapshot are each durable, but are not updated atomically. Recovery relies on the order of
 //! updates: a truncation is durable before a snapshot replaces the truncated entries, and a snapshot is
@@ -82,6 +84,7 @@ pub async fn truncate_conflicting(log: &SharedLog, group: GroupId, last: &LogId)
     let end = end.map_or(0, |id| id.index);
     let mut from = None;
     for index in (begin..=end.min(last.index)).rev() {
+        // A fetch returns its first entry even if that exceeds the limit of one byte.
         let found = log.fetch(group, index, index + 1, 1).await?;
         let Some(id) = found.first().map(|entry| entry.id) else { break };
         let newer = (id.term, id.node) > (last.leader_id.term, last.leader_id.node_id);

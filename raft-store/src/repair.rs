@@ -136,6 +136,8 @@ impl CommandAddress {
             let is_skipped = position == self.position && is_skippable(self.group, &command);
             packer.push(&if is_skipped { no_op() } else { command });
         }
+
+        // Keep the proposal ids, by which the group recognises commands that it has already executed.
         for proposal in packed.proposals()? {
             packer.tag(proposal);
         }
@@ -144,6 +146,7 @@ impl CommandAddress {
     }
 }
 
+/// Returns an empty transaction, which changes nothing.
 fn no_op() -> Command {
     Command::Txn(Txn::new(Vec::new(), Vec::new()))
 }

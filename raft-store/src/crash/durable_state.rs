@@ -12,6 +12,7 @@ use crate::{LogId, RaftEntry, Vote};
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct LogContents {
     pub(super) vote: Option<Vote>,
+    /// The last entry that was purged from the start of the log.
     pub(super) purged: Option<LogId>,
     pub(super) entries: BTreeMap<u64, RaftEntry>,
 }
@@ -76,6 +77,7 @@ impl LogModel {
             let result = report.try_recv();
             match result {
                 Ok(Ok(())) => self.durable(number),
+                // A failed append may still have reached the disk, so its state remains possible.
                 Ok(Err(_)) => {}
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Closed) => panic!("an append was never reported"),

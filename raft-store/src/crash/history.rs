@@ -25,6 +25,7 @@ use crate::{
 pub(super) const ENTRIES: u64 = 40;
 /// The average number of entries per leader.
 const ENTRIES_PER_LEADER: u64 = 8;
+/// The number of keys with ordinary values. As many further keys are counters.
 const KEYS: u64 = 6;
 /// The maximum size of a value. A few such values fill a log segment.
 const VALUE_BYTES_MAX: u64 = 120;
@@ -40,6 +41,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(group: GroupId, rng: &mut TestRng) -> Arc<Self> {
+        // Committed entries have even terms, which leaves the odd ones for the entries of `diverging`.
         let mut term = 2;
         let mut entries = Vec::new();
         for index in 0..ENTRIES {
@@ -71,6 +73,9 @@ impl History {
         let term = from.checked_sub(1).map_or(2, |before| self.id(before).leader_id.term) + 1;
         let mut packer = BatchBuilder::new();
         packer.push(&set(0, Bytes::from_static(b"never committed"), Expiry::Never));
+
+        // Node 9 leads no committed entry. The huge timestamp would expire all keys with a TTL if the entry
+        // were applied.
         let log_id = LogId { leader_id: LeaderId::new(term, 9), index };
         RaftEntry { log_id, payload: Payload::Normal(packer.finish(u64::MAX >> 1, index)) }
     }
@@ -132,6 +137,7 @@ struct State {
 
 #[derive(Debug, PartialEq)]
 struct Summary {
+    /// The map's replicated clock, which the timestamps of the entries advance.
     time_ms: u64,
     version: u64,
     keys: Vec<Lookup>,
@@ -143,6 +149,7 @@ fn summarize(map: &TtlMap) -> Summary {
 }
 
 fn states(group: GroupId, entries: &[RaftEntry]) -> Vec<State> {
+    // Group 0 is the meta group, which owns all slots from the start.
     let mut map = if group == 0 { TtlMap::owning_all() } else { TtlMap::new() };
     let after = |entry: &RaftEntry| {
         if let Payload::Normal(packed) = &entry.payload {
@@ -170,6 +177,7 @@ fn payload(index: u64, rng: &mut TestRng) -> Payload {
     let mut packer = BatchBuilder::new();
     match (index, rng.below(8)) {
         (0, _) | (_, 0) if index != 1 => {
+            // The voters are always the same. The learner's id makes each membership distinct.
             return Payload::Membership(Membership::new_with_defaults(vec![[1, 2, 3].into()], [index + 10]));
         }
         (1, _) => packer.push(&Command::AssignSlots(AssignSlots { epoch: 1, slots: SlotSet::all() })),

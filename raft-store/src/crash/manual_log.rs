@@ -16,7 +16,8 @@ impl ManualDriver {
         self.0.lock().step();
     }
 
-    /// Runs the log's idle maintenance.
+    /// Runs the log's idle maintenance: compacts old segments, and *seals* the log, which records that its
+    /// last batch is durable.
     pub(super) fn idle(&self) {
         self.0.lock().seal();
     }
@@ -39,6 +40,8 @@ impl ManualDriver {
         .await
     }
 
+    /// Returns the number of the newest operation that is not written yet, and whether a caller waits for
+    /// it.
     fn newest(&self) -> Option<(u64, bool)> {
         self.0.lock().newest()
     }

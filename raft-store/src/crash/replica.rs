@@ -1,4 +1,5 @@
-//! A replica under crash test: its real log store and state machine, and the model they must match.
+//! A replica under crash test: its real log store and state machine, and the model they must match. The
+//! *history* is the fixed sequence of entries that the group commits, with the expected state after each.
 
 use std::io;
 use std::sync::Arc;
@@ -61,6 +62,9 @@ impl ReplicaModel {
         if agreed > last.index {
             return;
         }
+
+        // Startup may keep some of these entries, so the model allows a truncation at each of their
+        // indexes.
         for from in (agreed..end.min(last.index + 1)).rev() {
             self.log.submit(|contents| drop(contents.entries.split_off(&from)));
         }

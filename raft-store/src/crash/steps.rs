@@ -1,4 +1,9 @@
-//! Execution of a test plan's steps, as openraft or the node would perform them.
+//! Execution of a crash test's steps, as openraft or the node would perform them.
+//!
+//! Each step also updates the replica's model, which lists the states that a crash may leave. A change is
+//! added to the model (`submit`, `snapshots.push`) before it can reach the disk, and the older states are
+//! dropped once it is durable. The *history* is the fixed sequence of entries that the group commits, and
+//! `agreed_end` is the index at which the log stops matching it.
 
 use std::io;
 
@@ -86,6 +91,8 @@ impl Replica {
 
     async fn vote(&mut self, stores: &Stores) -> io::Result<()> {
         let term = self.model.log.visible().vote.map_or(0, |vote| vote.leader_id.term) + 1;
+
+        // The node and the flag only vary the stored bytes.
         let vote = Vote { leader_id: LeaderId::new(term, 1 + term % 3), committed: term.is_multiple_of(2) };
         let number = self.model.log.submit(|contents| contents.vote = Some(vote));
         stores.writer.drive(self.log.save_vote(&vote)).await?;

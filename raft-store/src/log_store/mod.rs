@@ -33,6 +33,7 @@ use crate::types::{LeaderId, LogId, Payload, RaftEntry, TypeConfig, Vote};
 /// The maximum size of one batch of a long read, unless its first entry alone is larger.
 const READ_BYTES_MAX: u64 = 256 << 10;
 
+/// The kinds of entry, as the WAL stores them: without a payload, with commands, and with a membership.
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERSHIP: u8 = 2;
@@ -151,6 +152,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         quorate_primitives::mutant!(ConfirmAfterVote => if !vote.committed {
             return self.log.save_vote(self.group, bytes.into()).await;
         });
+
+        // Publish before storing, so that no read confirms the old leader after this vote has taken effect.
         self.published.publish_vote(vote.leader_id);
         self.log.save_vote(self.group, bytes.into()).await
     }
@@ -171,6 +174,8 @@ impl RaftLogStorage<TypeConfig> for GroupLog {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // The entries may be acknowledged before their sync only if all of them allow it (semi-sync
+        // replication).
         let mut deferred = true;
         let entries = entries.into_iter().inspect(|entry| {
             deferred &= matches!(&entry.payload, Payload::Normal(packed) if packed.defers_sync());

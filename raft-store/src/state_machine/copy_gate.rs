@@ -24,8 +24,11 @@ use crate::types::TypeConfig;
 pub struct CopyGate {
     heap_bytes_max: u64,
     resident_bytes_max: u64,
+    /// Measures the allocated memory of the process.
     heap_bytes: fn() -> u64,
+    /// Measures the memory that is lost to heap fragmentation.
     gap_bytes: fn() -> u64,
+    /// The number of frozen maps that are being read.
     readers: AtomicUsize,
 }
 
@@ -64,11 +67,15 @@ impl CopyGate {
         if self.readers.load(Ordering::Relaxed) == 0 {
             return false;
         }
+
+        // The estimate of what the entry copies is capped at an eighth of the limit.
         let copied = (commands as u64 * COPIED_BYTES_PER_COMMAND).min(self.heap_bytes_max / 8);
         let needed = (self.heap_bytes)() + copied;
         needed > self.heap_bytes_max || needed + (self.gap_bytes)() > self.resident_bytes_max
     }
 
+    /// Waits until the entry may be applied, but for at most `COPY_WAIT_MS_MAX`. After that it is applied
+    /// regardless of the limits.
     pub(super) async fn wait(&self, commands: usize) {
         for _ in 0..COPY_WAIT_MS_MAX / COPY_WAIT_POLL_MS {
             if !self.is_closed(commands) {

@@ -19,8 +19,9 @@ use super::{CommitGuard, SharedMap, TypeConfig, blocking};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Makes `snapshot` the current one of `group`, whose map has the same contents. Retries on a full disk, up
-/// to [`SNAPSHOT_INSTALL_TRIES_MAX`] times, because the group needs the snapshot and an error would stop it.
-/// If the stored snapshot was lost meanwhile, it is rewritten from the map.
+/// to [`SNAPSHOT_INSTALL_TRIES_MAX`] times, because the group needs the snapshot and an error would stop
+/// it. If the stored snapshot was lost or corrupted meanwhile, it is rewritten from the map. `commit_guard`
+/// makes this fail once the replica has been closed.
 pub(super) async fn commit(
     group: GroupId,
     store: &SnapshotStore,
@@ -78,8 +79,8 @@ fn ensure_local(
     }
 }
 
-/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys may be invalid.
-/// Blocks on the disk.
+/// Builds the map of `snapshot` with `readers` threads. The values of the `exempt` keys, which an operator
+/// has marked for removal, may be invalid. Blocks on the disk.
 pub(super) fn load(snapshot: &StoredSnapshot, readers: u32, exempt: &[Key]) -> io::Result<TtlMap> {
     snapshot::read(readers, snapshot.chunks(), exempt, |number, chunk| {
         Ok(snapshot.read_chunk_into(number, chunk)?)

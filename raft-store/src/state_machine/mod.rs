@@ -2,7 +2,9 @@
 //!
 //! The state machine is volatile. At startup it is restored from the current snapshot and the following
 //! entries that are known to be committed; openraft applies the rest. It relies on openraft to apply each
-//! committed entry once and in order, and rejects an entry that is not newer than the last. Guarantees:
+//! committed entry once and in order, and rejects an entry that is not newer than the last. The exception
+//! follows a *live install*, in which a running replica loads a snapshot before openraft knows of it: the
+//! entries that this snapshot contains are skipped. Guarantees:
 //! - The map, the last applied log id and the membership change atomically, both on snapshot install and on
 //!   apply.
 //! - A reader that has seen an entry's log id published ([`GroupStateMachine::applied`]) finds that entry's
@@ -10,8 +12,8 @@
 //! - The map accepts writes while a snapshot of it is built.
 //! - A snapshot that would not load never becomes current.
 //! - A panic while a command is applied stops the replica, with an error that identifies the command.
-//! - A full disk or a corrupt snapshot does not make it fail. New snapshots are postponed, and an install
-//!   waits.
+//! - A full disk or corruption does not make a build fail, unless openraft forces that build: the snapshot
+//!   is postponed. An install is retried for a limited time.
 
 mod copy_gate;
 mod install;
@@ -128,11 +130,13 @@ pub struct GroupStateMachine {
     map: SharedMap,
     applied: watch::Sender<Option<LogId>>,
     membership: StoredMembership,
+    /// The first applied entry of each recent leader. Snapshots store them.
     leaderships: Leaderships,
     snapshots: SnapshotStore,
     observer: Arc<dyn ApplyObserver>,
     pin: SnapshotPin,
     commit_guard: CommitGuard,
+    /// Delays entries while copy-on-write for a snapshot would exceed the memory limit.
     copy_gate: Arc<CopyGate>,
     replay_batch_bytes: u64,
     /// The reason why the last invalid snapshot was not stored.
@@ -141,6 +145,7 @@ pub struct GroupStateMachine {
     pending_install: Option<PendingInstall>,
     /// The last entry included in the most recent live-installed snapshot.
     installed_through: Option<LogId>,
+    /// Makes the seeded bug `ApplyTwice` affect only the first entry after a restore.
     #[cfg(feature = "mutants")]
     just_restored: std::sync::atomic::AtomicBool,
 }
@@ -276,6 +281,9 @@ impl GroupStateMachine {
         // Freeing millions of entries or elements takes a while, so no task waits for it.
         match dropped {
             Some(mut dropped) if dropped.has_slots() => quorate_primitives::blocking::spawn(move || {
+                // During a migration, the first `FREED_FOR_REUSE_BYTES` are not returned to the system,
+                // because incoming slots will probably reuse them. `dropped.free` returns `false` if
+                // nothing is left.
                 if !moved_slots || dropped.free(FREED_FOR_REUSE_BYTES) {
                     free(dropped);
                 }
@@ -306,8 +314,9 @@ impl GroupStateMachine {
             .map_or(map_bytes / SNAPSHOT_MEMORY_RATIO, |last| last.bytes().min(map_bytes))
     }
 
-    /// Freezes the map and returns a builder for its snapshot. No entry is applied meanwhile, because
-    /// openraft applies entries and creates builders in one task, as `&mut self` ensures.
+    /// Freezes the map (takes an immutable copy-on-write view of it) and returns a builder for its
+    /// snapshot. No entry is applied meanwhile, because openraft applies entries and creates builders in
+    /// one task, as `&mut self` ensures. `forced` means that openraft cannot continue without the snapshot.
     fn builder(&mut self, forced: bool) -> GroupSnapshotBuilder {
         debug_validate(&self.map.read());
         let meta =
@@ -321,7 +330,8 @@ impl GroupStateMachine {
         GroupSnapshotBuilder::new(self.group, frozen, meta, snapshots, commit_guard, forced, rejected)
     }
 
-    /// Replaces the state with a snapshot's contents, using all cores.
+    /// Replaces the state with a snapshot's contents, using as many cores as the store's limits allow. The
+    /// values of the `exempt` keys may be invalid.
     async fn load(&mut self, snapshot: StoredSnapshot, exempt: Vec<Key>) -> io::Result<()> {
         let (meta, leaderships) = snapshot_history(&snapshot)?;
         let readers = install::readers(&self.snapshots);

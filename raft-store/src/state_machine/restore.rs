@@ -29,8 +29,11 @@ const DECODED_AHEAD: usize = 1;
 
 /// The decoded entries of one batch of the log.
 struct DecodedBatch {
+    /// The entries that contain commands.
     entries: Vec<ReplayEntry>,
+    /// The id of each of `entries`.
     ids: Vec<LogId>,
+    /// The last membership in the batch, if there is one.
     members: Option<StoredMembership>,
     /// The ids of all entries, including those without commands.
     all_ids: Vec<LogId>,

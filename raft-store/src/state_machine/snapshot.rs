@@ -31,7 +31,8 @@ pub fn snapshot_meta(snapshot: &StoredSnapshot) -> io::Result<SnapshotMeta> {
     Ok(snapshot_history(snapshot)?.0)
 }
 
-/// Returns the metadata of `snapshot`, and the leaderships that it covers.
+/// Returns the metadata of `snapshot`, and its leaderships: the first entry of each recent leader that it
+/// covers.
 ///
 /// # Errors
 ///

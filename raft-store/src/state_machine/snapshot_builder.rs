@@ -1,4 +1,5 @@
-//! The snapshot builder: writes a group's snapshot from a frozen map, while the live map continues to change.
+//! The snapshot builder: writes a group's snapshot from a frozen map (an immutable copy-on-write view),
+//! while the live map continues to change.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -16,13 +17,15 @@ use super::{FrozenReader, GroupSnapshot, TypeConfig, blocking, to_group_snapshot
 /// A builder with a view of the state at one log id, and the store for its snapshot.
 pub struct GroupSnapshotBuilder {
     group: GroupId,
-    /// The frozen map, which the single build consumes.
+    /// The frozen map, which the single build consumes. While the `FrozenReader` exists, log entries may
+    /// wait for the build to free memory.
     frozen: Option<(FrozenMap, FrozenReader)>,
     meta: SnapshotMetadata,
     snapshots: SnapshotStore,
     commit_guard: CommitGuard,
     /// Whether openraft cannot continue without this snapshot.
     forced: bool,
+    /// Reports why a snapshot failed validation and was not stored.
     rejected: watch::Sender<Option<InvalidSnapshot>>,
 }
 
@@ -116,6 +119,7 @@ pub(super) fn write_snapshot(
     frozen: FrozenMap,
     metadata: impl Into<SnapshotMetadata>,
 ) -> Result<StoredSnapshot, SnapshotError> {
+    // Applies the active seeded bug, if there is one. Only test builds have this feature.
     #[cfg(feature = "mutants")]
     let frozen = frozen.mutated();
 
