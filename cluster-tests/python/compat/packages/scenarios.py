@@ -13,7 +13,7 @@ could not get the lease or the lock.
 
 A fill stores the result of a load. A call that fails open returns its loader's result if the cache is unavailable.
 With `refresh_ms`, a hit whose remaining TTL is shorter than that is loaded again. A lock's fence is its fencing
-token, and a fenced write succeeds only while the lock is still held.
+token, and a fenced write succeeds only while its caller owns the lock.
 """
 
 import time

@@ -3,7 +3,7 @@
 Most scenarios give the client a made-up topology whose nodes are endpoints of endpoint.py, so that they see where each
 call goes. The argument `s` is a `Scenario` of harness.py.
 
-An endpoint records the application's requests as `attempts`, and those together with the client's own as
+An endpoint records the application's requests as `attempts`, and all, including the client's own, as
 `requests`. A client must send its token and calls to a discovered address only after /readyz there has shown the
 cluster's id.
 """

@@ -20,7 +20,7 @@ from python_driver.cache import CONCURRENCY_MAX, CONFIG, AsyncDriver, SyncDriver
 
 
 class ReversedJson:
-    # A custom serializer, whose output a scenario can tell from the default's.
+    # A custom serializer, whose output a scenario can distinguish from the default's.
     def dumps(self, value):
         return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()[::-1]
 
