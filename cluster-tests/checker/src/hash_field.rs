@@ -55,6 +55,9 @@ pub fn command(key: &str, input: &Input) -> Option<Vec<String>> {
 /// Returns the output of an operation, or `None` if its [`command`] never has this reply.
 pub fn output(input: &Input, reply: FieldReply) -> Option<Output> {
     let written = |created| Output::Written { version: None, created, value: None };
+
+    // `HPERSIST` replies -1 for a field that has no expiry time, which counts as success. `HPERSIST` and
+    // `HPEXPIRE` reply -2 for a missing field.
     Some(match (input, reply) {
         (Input::Get(_), FieldReply::Null) => Output::Read(None),
         (Input::Get(_), FieldReply::Text(value)) => Output::Read(Some(Seen { value, version: None })),

@@ -2,7 +2,7 @@
 
 use crate::history::{Consistency, Expect, Input, Operation, Outcome, Output, Seen};
 
-/// An operation on key `k` from `call` to `end`.
+/// An operation on key `k` from `call` to `end`, in ns. The call time doubles as the client id.
 pub(crate) fn op(call: u64, end: u64, input: Input, output: Option<Output>, outcome: Outcome) -> Operation {
     Operation {
         client: call,
@@ -35,11 +35,13 @@ pub(crate) fn set_failed(call: u64, end: u64, value: &str) -> Operation {
     op(call, end, set_input(value), None, Outcome::Fail)
 }
 
+/// A linearizable read. `seen` is the value and its version, or `None` for an absent key.
 pub(crate) fn read(call: u64, end: u64, seen: Option<(&str, u64)>) -> Operation {
     let seen = seen.map(|(value, version)| Seen { value: value.into(), version: Some(version) });
     op(call, end, Input::Get(Consistency::Linearizable), Some(Output::Read(seen)), Outcome::Ok)
 }
 
+/// Like `read`, but served from one node's own replica, so it may be stale.
 pub(crate) fn local(call: u64, end: u64, seen: Option<(&str, u64)>) -> Operation {
     Operation { input: Input::Get(Consistency::Local), ..read(call, end, seen) }
 }
@@ -64,6 +66,7 @@ pub(crate) fn written(version: u64) -> Output {
     Output::Written { version: Some(version), created: None, value: None }
 }
 
+/// An increment. `result` is the new number and its version, or `None` for an unknown outcome.
 pub(crate) fn incr(call: u64, end: u64, by: i64, result: Option<(i64, u64)>) -> Operation {
     let output = |(value, version): (i64, u64)| Output::Written {
         version: Some(version),
@@ -74,6 +77,7 @@ pub(crate) fn incr(call: u64, end: u64, by: i64, result: Option<(i64, u64)>) -> 
     op(call, end, Input::Incr { by }, result.map(output), outcome)
 }
 
+/// Sets the group time that the response reports: the replicated clock by which keys expire.
 pub(crate) fn at_time(mut op: Operation, time_ms: u64) -> Operation {
     op.time_ms = Some(time_ms);
     op

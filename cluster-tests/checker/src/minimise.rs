@@ -56,6 +56,7 @@ fn weaken(operations: &[&Operation], retained: &[usize]) -> Vec<Operation> {
     let weakened = |(op, retained): (&Operation, bool)| match (retained, &op.input) {
         (true, _) => Some(op.clone()),
         (false, Input::Get(_)) => None,
+        // A failed write stays failed: as an unknown one, it could explain a read of its value.
         (false, _) if op.outcome == Outcome::Fail => Some(op.clone()),
         (false, _) => Some(Operation { outcome: Outcome::Unknown, output: None, ..op.clone() }),
     };
@@ -88,6 +89,8 @@ fn cut_tail(
         indices.sort_unstable();
         indices
     };
+
+    // The lengths of the longest prefix known to pass and of the shortest known to fail.
     let mut good = 0;
     let mut bad = retained.len();
     while good + 1 < bad {

@@ -18,7 +18,10 @@ use crate::observed_values::Observed;
 /// The register model, parameterised by its initial value.
 #[derive(Debug, Clone, Default)]
 pub struct Register {
+    /// The value before the first operation; `None` if the key starts absent.
     initial: Option<String>,
+    /// The values that the history observes, so that all others can be merged. `None` until `narrowed` is
+    /// called.
     observed: Option<Observed>,
 }
 
@@ -28,6 +31,7 @@ impl Register {
         Self { initial: Some(value.to_owned()), observed: None }
     }
 
+    /// Replaces a value on which no result depends by `Unseen`, so that the search has fewer states.
     fn abstract_value(&self, value: String) -> Value {
         let matters = self.observed.as_ref().is_none_or(|observed| observed.matters(&value));
         if matters { Value::Known(value.into()) } else { Value::Unseen }
@@ -47,6 +51,7 @@ pub struct State {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Entry {
     value: Value,
+    /// `None` until a result reports the version.
     version: Option<u64>,
     expiry_time: ExpiryTime,
 }

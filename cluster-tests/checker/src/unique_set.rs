@@ -49,6 +49,7 @@ impl Model for UniqueSet {
     }
 }
 
+/// Adds an element to an encoded set. The element must already end with `SEPARATOR`.
 fn with(all: &str, element: &str) -> Arc<str> {
     let mut elements: Vec<&str> = all.split_inclusive(SEPARATOR).chain([element]).collect();
     elements.sort_unstable();

@@ -29,11 +29,11 @@ pub enum Kind {
     ListOrder,
     /// A lock or lease was granted while an earlier grant was still valid.
     GrantedTwice,
-    /// Local reads of one node went backwards.
+    /// Local reads, which a node serves from its own replica, went backwards on one connection.
     LocalBackwards,
     /// A local read was older than its reported age.
     LocalStale,
-    /// Group time went back.
+    /// Group time, the replicated clock by which a Raft group expires keys, went back.
     TimeBackwards,
     /// A key expired before its expiry time.
     ExpiredEarly,

@@ -70,6 +70,9 @@ pub fn check_losses(writes: &[AcknowledgedWrite], window: Option<Duration>) -> R
     if let Some(pair) = versions.windows(2).find(|pair| pair[0] >= pair[1]) {
         return Err(LossViolation::VersionOrder { earlier: pair[0], later: pair[1] });
     }
+
+    // A gap longer than the window counts as the pause of a failover and ends a run. `None` is less than
+    // any `Some`, so without a window each write is a run, and any loss fails the check below.
     let runs = writes.chunk_by(|one, next| {
         one.survived == next.survived && Some(next.acknowledged_at - one.acknowledged_at) <= window
     });

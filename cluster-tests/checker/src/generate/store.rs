@@ -9,6 +9,8 @@ use crate::history::{Expect, Expires, Input, Output, Seen};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Store {
     entries: HashMap<String, Entry>,
+    /// The last version assigned. All keys share this counter, and every write or effective delete
+    /// increases it.
     version: u64,
 }
 
@@ -20,12 +22,13 @@ struct Entry {
 }
 
 impl Store {
-    /// The version the key has or had last, 0 without one.
+    /// The key's version, or 0 if it is not stored. An expired key stays stored until its next operation.
     pub(super) fn version_of(&self, key: &str) -> u64 {
         self.entries.get(key).map_or(0, |entry| entry.version)
     }
 
-    /// Executes one operation at this group time.
+    /// Executes one operation at `now_ms`, which stands for group time: the replicated clock by which a
+    /// Raft group expires keys.
     pub(crate) fn apply(&mut self, now_ms: u64, key: &str, input: &Input) -> (Output, Expires) {
         if self.entries.get(key).is_some_and(|e| e.expiry_time_ms.is_some_and(|at| at <= now_ms)) {
             self.entries.remove(key);
@@ -85,6 +88,7 @@ fn remaining_ttl(entry: &Entry, now_ms: u64) -> Expires {
 
 fn condition_holds(expect: &Expect, entry: Option<&Entry>) -> bool {
     match expect {
+        // The store does not remember removals, so it treats `AbsentSince` like `Absent`.
         Expect::Absent | Expect::AbsentSince(_) => entry.is_none(),
         Expect::Present => entry.is_some(),
         Expect::Version(version) => entry.is_some_and(|e| e.version == *version),

@@ -170,7 +170,8 @@ pub enum Output {
     Deleted {
         /// Whether it was there before.
         deleted: bool,
-        /// The group's version counter after the delete.
+        /// The group's version counter after the delete. All keys of a group take their versions from this
+        /// one counter.
         version: Option<u64>,
     },
 }

@@ -20,6 +20,8 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     for op in operations {
         let Some(value) = observed_count(op) else { continue };
         let (low, high) = bounds.at(op, by(op).unwrap_or_default());
+
+        // With increments of both signs, a count out of range could mean either a lost or a repeated one.
         match (value < low, value > high, only_up) {
             (false, false, _) => {}
             (true, _, true) => report(Kind::LostWrite, op, None),
@@ -29,7 +31,8 @@ pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter
     }
 }
 
-/// The count in an operation's result. Non-numeric values are left to the linearizability search.
+/// The count in an operation's result. Local reads are skipped, because they may be stale. Non-numeric
+/// values are left to the linearizability search.
 fn observed_count(op: &Operation) -> Option<i128> {
     match &op.output {
         Some(Output::Read(_)) if is_local(op) => None,
@@ -60,11 +63,16 @@ impl CounterRange {
     fn at(&self, op: &Operation, own: i128) -> (i128, i128) {
         let (down, up) = self.called.before(op.return_ns.saturating_add(1));
         let (definite_down, definite_up) = self.returned.before(op.call_ns);
+
+        // The minimum counts the positive increments that definitely came first and every negative one that
+        // may have; the maximum is the reverse. `down` and `up` already contain `own`, but it is also
+        // definite, so it is added to the side that lacks it.
         (definite_up + down + own.max(0), definite_down + up + own.min(0))
     }
 }
 
-/// Prefix sums over time of the negative and the positive increments.
+/// Prefix sums over time. Each element is a time in ns, and the sums of the negative and of the positive
+/// increments up to it.
 struct PrefixSums(Vec<(u64, i128, i128)>);
 
 impl PrefixSums {

@@ -59,6 +59,7 @@ impl<'a> Elements<'a> {
     fn check(&self, mut value: &str, read: &'a Operation, report: &mut impl Reporter<'a>) {
         let mut observed = HashSet::new();
         while !value.is_empty() {
+            // No element is a prefix of another, so only the largest one up to `value` can be its prefix.
             let next = self.0.range(..=value).next_back().filter(|(element, _)| value.starts_with(**element));
             let Some((element, append)) = next else { return report(Kind::Phantom, read, None) };
             value = &value[element.len()..];
@@ -70,6 +71,8 @@ impl<'a> Elements<'a> {
                 report(Kind::Phantom, read, Some(append));
             }
         }
+
+        // A local read comes from one node's own replica, which may lack recent appends.
         if !is_local(read) {
             self.none_missing(&observed, read, report);
         }

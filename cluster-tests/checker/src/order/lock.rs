@@ -4,6 +4,7 @@
 use super::{Kind, Reporter, latest_effect_ns, may_write, version};
 use crate::history::{Expect, Input, Operation, Outcome, Output};
 
+/// Reports two grants with no write between them in version order, unless the first had expired.
 pub(super) fn check<'a>(operations: &[&'a Operation], report: &mut impl Reporter<'a>) {
     let mut writes: Vec<(u64, &Operation)> = operations
         .iter()
@@ -31,7 +32,8 @@ fn is_grant(op: &Operation) -> bool {
     if_absent && matches!(op.output, Some(Output::Written { .. }))
 }
 
-/// Whether the first grant was still valid, in group time, when the second was made.
+/// Whether the first grant was still valid when the second was made, by group time: the replicated clock by
+/// which keys expire. `false` if a time is needed but was not reported.
 fn grants_overlap(first: &Operation, second: &Operation) -> bool {
     let Some(ttl_ms) = first.input.ttl_ms() else { return true };
     match (first.time_ms, second.time_ms) {

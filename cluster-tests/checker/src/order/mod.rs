@@ -1,8 +1,9 @@
 //! Cheap anomaly checks based on versions, times and unique values. Each anomaly is reported with its kind.
 //!
-//! They rely on three per-key invariants: versions strictly increase, group time never goes backwards, and
-//! each value or element is written by exactly one operation. The checks have no false positives: if an
-//! operation with unknown outcome could explain a result, they leave it to the linearizability search.
+//! They rely on three per-key invariants: versions strictly increase, group time (the replicated clock by
+//! which keys expire) never goes backwards, and each value or element is written by exactly one operation.
+//! The checks have no false positives: if an operation with unknown outcome could explain a result, they
+//! leave it to the linearizability search.
 
 mod counter;
 mod list;
@@ -45,6 +46,7 @@ pub fn check(history: &[Operation], tolerances: &Tolerances) -> Vec<Violation> {
 trait Reporter<'a>: FnMut(Kind, &'a Operation, Option<&'a Operation>) {}
 impl<'a, F: FnMut(Kind, &'a Operation, Option<&'a Operation>)> Reporter<'a> for F {}
 
+/// Whether the operation is a read from one node's own replica, which may be stale.
 fn is_local(op: &Operation) -> bool {
     op.input == Input::Get(Consistency::Local)
 }

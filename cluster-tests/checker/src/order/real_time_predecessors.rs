@@ -5,7 +5,8 @@
 use crate::history::Operation;
 
 /// Calls `visit` with each operation in `now`, and with the highest-ranked operation in `before` that had
-/// returned before the former was called. `called_ns` gives the time that counts as the call.
+/// returned before the former was called. An operation without such a predecessor is skipped. `called_ns`
+/// gives the time that counts as the call.
 pub(super) fn largest_before<'a>(
     before: &[&'a Operation],
     now: &[&'a Operation],

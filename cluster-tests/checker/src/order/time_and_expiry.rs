@@ -8,6 +8,8 @@ use super::{Kind, Reporter, is_local, latest_effect_ns, may_write, observes_abse
 use crate::clock_bounds::Tolerances;
 use crate::history::{Input, Operation, Outcome, Output};
 
+/// Checks one key's operations. `tolerances` says how early and how late a key may expire in real time, in
+/// addition to clock drift; a limit of `None` is not checked. Local reads may be stale and are ignored.
 pub(super) fn check<'a>(
     operations: &[&'a Operation],
     tolerances: &Tolerances,
@@ -105,6 +107,9 @@ fn never_late_without_versions<'a>(
     report: &mut impl Reporter<'a>,
 ) {
     let mut writers: HashMap<&str, Vec<&'a Operation>> = HashMap::new();
+
+    // The writes that keep or extend the value, such as a touch, and so may change the expiry time under
+    // it.
     let mut others = Vec::new();
     for &op in operations.iter().filter(|op| may_write(op) && op.input != Input::Delete) {
         match op.input.value() {

@@ -1,4 +1,8 @@
 //! Version checks: a version identifies exactly one value and one write, and versions increase in real time.
+//!
+//! All keys of a Raft group take their versions from one counter. A delete reports that counter, which it
+//! increases only if it removed the key. Local reads may be stale, so they are exempt from the real-time
+//! order.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -10,6 +10,7 @@ pub(super) const HEAD: usize = 0;
 /// A circular doubly linked list of node indices.
 #[derive(Debug)]
 pub(super) struct List {
+    /// The previous and the next node of each node. An unlinked node keeps its links, for `relink`.
     links: Vec<(usize, usize)>,
 }
 
@@ -41,6 +42,7 @@ impl List {
 /// A call or a return.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Node {
+    /// The operation, as an index into the intervals that are searched.
     pub(super) interval: usize,
     pub(super) is_call: bool,
     pub(super) at_ns: u64,
@@ -54,6 +56,7 @@ pub(super) struct TimeLine {
     pub(super) list: List,
     /// Indexed like the list. The sentinel's entry is unused.
     pub(super) nodes: Vec<Node>,
+    /// The number of operations that are still in the list.
     pub(super) returns_left: usize,
 }
 

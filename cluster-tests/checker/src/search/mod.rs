@@ -11,8 +11,8 @@
 //! return, and need not take effect at all. Each one doubles the number of orders, so they are kept in a
 //! separate list and are tried:
 //! - last, only when no operation that certainly took effect can be next;
-//! - latest call first, since most take effect soon or never, but in call order among equivalent
-//!   operations;
+//! - latest call first, since most take effect soon or never, but in call order among those with the same
+//!   effect (*twins*);
 //! - at first only a few in a row (`attempts`), and finally without a limit;
 //! - not at all if they leave the state unchanged, make no difference to the next operation, or lead to a
 //!   configuration already reached with fewer of them (`memo`).
@@ -78,7 +78,8 @@ enum AttemptResult {
 struct Cursor {
     /// Whether the cursor is in the list of operations with unknown outcome.
     unknown: bool,
-    /// A node index in the known list, or a call number in the unknown list.
+    /// A node index in the known list, or a call number in the unknown list. Calls are numbered from 1 and
+    /// visited backwards, so 0 means that none is left.
     at: usize,
 }
 
@@ -86,12 +87,15 @@ struct Cursor {
 struct Frame<S> {
     cursor: Cursor,
     interval: usize,
+    /// The model state before the operation.
     before: S,
     /// The alternative successor state, not yet tried.
     other: Option<S>,
+    /// The value of `Search::run` before the operation.
     run: usize,
 }
 
+/// The longest partial linearization so far, which becomes `Stuck` if the search fails.
 struct Best<S> {
     placed: Vec<usize>,
     blocked: usize,
@@ -103,9 +107,11 @@ struct Search<'a, M: Model> {
     intervals: &'a [Interval<'a, M::Op>],
     known: TimeLine,
     unknown: UnknownOps,
+    /// Whether each interval is linearized on the current path.
     is_placed: Vec<bool>,
     memo: Memo,
     state: M::State,
+    /// The current path: the linearized operations, in order.
     frames: Vec<Frame<M::State>>,
     /// The number of consecutive unknown operations just linearized; `run_max` is its limit.
     run: usize,
@@ -179,6 +185,8 @@ impl<'a, M: Model> Search<'a, M> {
             if node.is_call {
                 return Some(cursor);
             }
+
+            // The cursor has reached a return. Only unknown operations called by then can still come first.
             cursor = Cursor { unknown: true, at: self.unknown.called_until(node.at_ns) };
         }
         while cursor.at > 0 && self.is_placed[self.unknown.interval(cursor.at)] {
@@ -194,6 +202,8 @@ impl<'a, M: Model> Search<'a, M> {
     /// Linearizes the call at the cursor. Returns `false` if that is impossible or was already explored.
     fn try_linearize(&mut self, cursor: Cursor) -> bool {
         let interval = self.interval_at(cursor);
+
+        // Twins take effect in call order, so the previous twin must be linearized first.
         if self.unknown.twin(interval).is_some_and(|twin| !self.is_placed[twin]) {
             return false;
         }
@@ -218,6 +228,8 @@ impl<'a, M: Model> Search<'a, M> {
             return false;
         }
         let run = if cursor.unknown { self.run + 1 } else { 0 };
+
+        // Without a limit the run does not matter, and ignoring it lets the memo prune more.
         let counted = if self.run_max == usize::MAX { 0 } else { run };
         if !self.memo.add(member(cursor, interval), &state, counted) {
             return false;
@@ -236,6 +248,8 @@ impl<'a, M: Model> Search<'a, M> {
     /// without it.
     fn last_was_redundant(&self, interval: usize, state: &M::State) -> bool {
         let Some(last) = self.frames.last().filter(|last| last.cursor.unknown) else { return false };
+
+        // `interval` may not be linearized without its previous twin, so the shorter path is never tried.
         if self.unknown.twin(interval) == Some(last.interval) {
             return false;
         }

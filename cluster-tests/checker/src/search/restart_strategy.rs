@@ -22,6 +22,7 @@ impl<M: Model> Search<'_, M> {
     /// Runs attempts until one is conclusive. Without unknown outcomes there is nothing to limit, so one
     /// attempt is enough.
     pub(super) fn attempts(&mut self) -> AttemptResult {
+        // The largest run limit that has been searched completely. Attempts up to it are skipped.
         let mut exhausted = if self.unknown.count() == 0 { usize::MAX } else { 0 };
         for (share, run_max) in
             BUDGET_DIVISORS.into_iter().flat_map(|share| RUNS_MAX.map(|run_max| (share, run_max)))

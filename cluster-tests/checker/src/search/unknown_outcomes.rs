@@ -16,6 +16,7 @@ pub(super) struct UnknownOps {
 #[derive(Debug)]
 struct Call {
     at_ns: u64,
+    /// The operation, as an index into the intervals that are searched.
     interval: usize,
 }
 
@@ -53,6 +54,8 @@ impl UnknownOps {
 
 fn twins<M: Model>(model: &M, intervals: &[Interval<'_, M::Op>], calls: &[Call]) -> Vec<Option<usize>> {
     let mut twins = vec![None; intervals.len()];
+
+    // The latest interval of each class of equivalent operations.
     let mut kinds: Vec<usize> = Vec::new();
     for Call { interval, .. } in calls {
         match kinds.iter_mut().find(|last| model.equivalent(intervals[**last].op, intervals[*interval].op)) {

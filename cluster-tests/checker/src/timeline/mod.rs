@@ -132,6 +132,7 @@ fn rank(drawing: &Drawing, index: usize) -> String {
     let position = stuck.placed.iter().position(|placed| *placed == index);
     match position {
         _ if stuck.blocked == index => "✗".into(),
+        // Unicode's run of circled numbers ends at 20.
         Some(position @ 0..20) => {
             char::from_u32('①' as u32 + position as u32).map_or(String::new(), String::from)
         }

@@ -23,6 +23,8 @@ const STARTS_MAX: usize = 64;
 pub(super) struct CycleStep {
     pub(super) transaction: usize,
     pub(super) relation: Relation,
+    /// The number of the list (the key) that implies the edge. Unused for real-time and program-order
+    /// edges.
     pub(super) list: usize,
 }
 
@@ -55,6 +57,7 @@ pub(super) fn cycles(graph: &Graph) -> Vec<FoundCycle> {
     components(graph).into_iter().map(of_component).collect()
 }
 
+/// Classifies a cycle by its edge types. The names that start with G are Adya's ("Weak Consistency", 1999).
 fn kind(cycle: &[CycleStep]) -> AnomalyKind {
     let count = |relation| cycle.iter().filter(|step| step.relation == relation).count();
     if count(Relation::ProgramOrder) > 0 {
@@ -73,7 +76,10 @@ fn kind(cycle: &[CycleStep]) -> AnomalyKind {
     }
 }
 
+/// Returns a cycle of the most severe kind in the component.
 fn worst_cycle(component: &Graph) -> Vec<CycleStep> {
+    // From the most severe kind to the least: the last `Relation` variant that the cycle may use, and
+    // whether it must have exactly one read-write edge.
     let kinds = [
         (Relation::WriteWrite, false),
         (Relation::WriteRead, false),

@@ -47,6 +47,8 @@ pub fn generate(options: &TxnHistoryOptions) -> Vec<Transaction> {
     for (at_ns, mut transaction) in planned {
         for _ in 0..random.random_range(1..=OPERATIONS_MAX) {
             let operation = store.random_operation(at_ns.is_some(), &mut random);
+
+            // A read has a result only if the transaction got a response.
             if transaction.outcome == Outcome::Ok || matches!(operation, MicroOp::Append { .. }) {
                 transaction.operations.push(operation);
             }
@@ -59,6 +61,7 @@ pub fn generate(options: &TxnHistoryOptions) -> Vec<Transaction> {
 
 /// Returns transactions without operations, and when each takes effect, if it does.
 fn plan(options: &TxnHistoryOptions, random: &mut StdRng) -> Vec<(Option<u64>, Transaction)> {
+    // When each client is free for its next transaction, in ns, and its id.
     let mut free: BTreeSet<(u64, u64)> = (0..options.clients as u64).map(|client| (0, client)).collect();
     let mut one = || {
         let (free_ns, client) = free.pop_first()?;

@@ -29,7 +29,8 @@ pub(super) struct Dependency {
     pub(super) from: u32,
     pub(super) relation: Relation,
     pub(super) to: u32,
-    /// The number of the list that implies the edge. Unused for real-time and program-order edges.
+    /// The number of the list (the key) whose reads and writes imply the edge. Unused for real-time and
+    /// program-order edges.
     pub(super) list: u32,
 }
 
@@ -47,6 +48,7 @@ impl Dependencies {
         Self { nodes, edges: Vec::new() }
     }
 
+    /// Adds a junction and returns its node.
     pub(super) fn junction(&mut self) -> usize {
         self.nodes += 1;
         self.nodes as usize - 1

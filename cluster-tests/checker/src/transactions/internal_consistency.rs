@@ -47,7 +47,8 @@ pub(super) fn of_list(before: &[MicroOp], key: &str, list: &[u64], after: &[Micr
     true
 }
 
-/// A register read must return the value of the transaction's previous write or read.
+/// A register read must return the value of the transaction's previous write or read. A register's write is
+/// recorded as an append, and its read as a list of at most one element.
 pub(super) fn of_register(before: &[MicroOp], key: &str, list: &[u64], _: &[MicroOp]) -> bool {
     match before.iter().rfind(|operation| operation.key() == key) {
         Some(MicroOp::Append { element, .. }) => *list == [*element],

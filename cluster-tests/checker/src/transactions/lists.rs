@@ -93,8 +93,9 @@ impl<'a> ListHistory<'a> {
         self.appends.push(append);
     }
 
-    /// Infers the order of the list and records anomalies in its elements. Also marks every observed
-    /// transaction in `committed`.
+    /// Infers the order of the list and records anomalies in its elements. `committed` has a flag for each
+    /// transaction of the history, which this sets if a read observed one of its appends and it did not
+    /// fail.
     pub(super) fn find_order(&mut self, committed: &mut [bool]) {
         self.appends.sort_by_key(|append| append.element);
         if let Some(twice) = self.appends.windows(2).find(|pair| pair[0].element == pair[1].element) {

@@ -8,7 +8,9 @@ use super::graph::{Dependencies, Relation};
 use super::transaction::Transaction;
 use crate::history::Outcome;
 
-/// Adds an edge to each committed transaction from the last acknowledged one before it in its pipeline.
+/// Adds an edge to each committed transaction from the last acknowledged one before it in its pipeline. A
+/// transaction is committed if it was acknowledged or a read observed it. The transactions of a pipeline
+/// must be adjacent in `history`. The edges belong to no list, so their list number is a dummy 0.
 pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut Dependencies) {
     let mut previous = None;
     for (number, transaction) in history.iter().enumerate() {

@@ -9,7 +9,8 @@ use super::graph::{Dependencies, Relation};
 use super::transaction::Transaction;
 use crate::history::Outcome;
 
-/// Adds real-time edges between the committed transactions.
+/// Adds real-time edges between the committed transactions: those that were acknowledged or that a read
+/// observed. The edges belong to no list, so their list number is a dummy 0.
 pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut Dependencies) {
     let mut events = Vec::with_capacity(2 * history.len());
     for (number, transaction) in history.iter().enumerate().filter(|(number, _)| committed[*number]) {
@@ -23,6 +24,9 @@ pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut
     events.sort_unstable();
 
     let mut junction: Option<usize> = None;
+
+    // Whether a call has followed the latest junction. If so, the next return needs a new junction, because
+    // it does not precede that call. Otherwise it shares the latest one.
     let mut has_calls = true;
     for (_, is_return, number) in events {
         match junction {
@@ -33,6 +37,8 @@ pub(super) fn add_edges(history: &[Transaction], committed: &[bool], graph: &mut
             None if !is_return => {}
             last => {
                 let next = last.filter(|_| !has_calls).unwrap_or_else(|| graph.junction());
+
+                // If the junction is shared, this edge is a self-loop, which `add` drops.
                 if let Some(last) = last {
                     graph.add(last, Relation::FromJunction, next, 0);
                 }

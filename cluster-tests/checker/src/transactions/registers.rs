@@ -20,7 +20,8 @@ use crate::history::Outcome;
 struct RegisterHistory {
     /// The writer of each value, and whether the same transaction overwrote it.
     writes: BTreeMap<u64, (usize, bool)>,
-    /// The transactions that read each value before writing the register themselves.
+    /// The transactions that read each value before writing the register themselves. `None` stands for the
+    /// empty register.
     reads: BTreeMap<Option<u64>, Vec<usize>>,
 }
 
@@ -119,6 +120,8 @@ impl RegisterHistory {
             let mut readers = readers.clone();
             readers.dedup();
             let next: Vec<usize> = match value {
+                // The writers known to follow the value: all of them for the empty register, and otherwise
+                // those that read the value first.
                 None => writers.iter().copied().collect(),
                 Some(_) => readers.iter().copied().filter(|reader| writers.contains(reader)).collect(),
             };

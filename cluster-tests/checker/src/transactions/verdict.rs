@@ -81,7 +81,9 @@ pub struct Anomaly {
 pub struct TxnVerdict {
     /// The number of transactions checked.
     pub transactions: usize,
-    /// The anomalies found. Empty if and only if the history is strictly serialisable.
+    /// The anomalies found. For list transactions, it is empty if and only if the history is strictly
+    /// serialisable. For registers, whose reads do not reveal the order of writes, an anomaly may be
+    /// missed.
     pub anomalies: Vec<Anomaly>,
 }
 
