@@ -83,7 +83,7 @@ pub async fn leader(cluster: &Cluster, group: u64) -> anyhow::Result<u64> {
     .await
 }
 
-/// The data groups.
+/// The ids of the groups that store keys: all but group 0, which stores the cluster's metadata.
 ///
 /// # Errors
 /// No node is running, or the first one does not return the cluster status.

@@ -28,7 +28,7 @@ pub fn set_default(path: PathBuf) {
     DEFAULT.get_or_init(|| path);
 }
 
-/// The version, profile and features that the binary reports, on one line.
+/// The version, build profile and features that the binary reports, on one line.
 ///
 /// # Errors
 /// The binary is not found, cannot be started, or exits with an error.

@@ -34,7 +34,7 @@ pub struct WorkloadRun {
     pub nodes: u64,
     /// Number of data groups.
     pub groups: u32,
-    /// Number of keys shared by the register workloads.
+    /// Number of keys shared by the register workloads, which read and overwrite single keys.
     pub keys: u64,
     /// The random seed.
     pub seed: u64,
@@ -86,6 +86,8 @@ impl WorkloadRun {
         let nodes = cluster.endpoints_for(self.protocol);
         let running = self.workload().start(nodes.clone());
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
+
+        // The final reads cover the keys that were used, and 0 further ones.
         let history = running.finish(&nodes, 0).await?;
         let dir = self.out.clone().unwrap_or_else(|| cluster.dir().to_owned());
         std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
@@ -116,6 +118,8 @@ impl WorkloadRun {
         }
     }
 
+    /// Describes the run for its report. `steady` says that no clock was manipulated and no group was
+    /// leaderless for long, so expiry times are also checked against real time.
     fn run_info(&self) -> anyhow::Result<Run> {
         let facts = [
             ("workload", self.mix.to_string()),

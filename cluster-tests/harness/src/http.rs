@@ -49,13 +49,14 @@ impl HttpResponse {
         self.headers.get(header)?.to_str().ok()?.trim_matches('"').parse().ok()
     }
 
-    /// The last segment of the problem type, such as `no-leader`. Empty if the response is not an error.
+    /// The last segment of the `type` in an error's problem details (RFC 9457), such as `no-leader`. Empty
+    /// if the response is not an error.
     pub fn problem(&self) -> String {
         let body = self.json();
         body["type"].as_str().and_then(|kind| kind.rsplit('/').next()).unwrap_or_default().to_owned()
     }
 
-    /// The problem's outcome, such as `not_applied`.
+    /// What an error response says about the request's effect, such as `not_applied`.
     pub fn outcome(&self) -> Option<String> {
         self.json()["outcome"].as_str().map(str::to_owned)
     }

@@ -69,11 +69,13 @@ pub struct ListClients {
 }
 
 impl ListClients {
-    /// Starts clients that connect to the standalone ports of these nodes.
+    /// Starts clients that connect to these nodes' standalone Redis ports, which serve keys of all groups.
     pub fn start(nodes: &[(u64, SocketAddr)], clients: u64, seed: u64) -> Self {
         let (stop, stopped) = watch::channel(false);
         let succeeded = Arc::<AtomicU64>::default();
         let epoch = Instant::now();
+
+        // Starting above 0 gives the first reads recent lists to choose from, which are empty.
         let next_set_list = Arc::new(AtomicU64::new(RECENT_SET_LISTS));
         let mut tasks = JoinSet::new();
         for id in 0..clients {
@@ -125,7 +127,9 @@ struct ListClient {
     random: StdRng,
     resp: RespClient,
     nodes: Vec<SocketAddr>,
+    /// The zero of the history's clock, which all clients share.
     epoch: Instant,
+    /// The number of elements that this client has used.
     appended: u64,
     /// The number of the next list that any client writes with `SET` or `MSET`.
     next_set_list: Arc<AtomicU64>,

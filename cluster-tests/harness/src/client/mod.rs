@@ -33,9 +33,11 @@ pub struct OperationResult {
     pub outcome: Outcome,
     /// The result, if the outcome is `ok`.
     pub output: Option<Output>,
-    /// The group time in the response, in ms.
+    /// The group time in the response, in ms: the replicated clock by which the key's Raft group expires
+    /// keys.
     pub time_ms: Option<u64>,
-    /// The staleness bound of a local read, in ms, if the response gave one.
+    /// The staleness bound of a local read (one from the node's own replica), in ms, if the response gave
+    /// one.
     pub age_ms: Option<u64>,
     /// The key's expiry, as reported in the response.
     pub expires: Expires,

@@ -12,7 +12,8 @@ use crate::http::request;
 /// A `max_staleness` so large that any staleness bound satisfies it.
 const STALENESS_ANY: &str = "24h";
 
-/// The request for one operation. With `limit_staleness`, a local read requires a staleness bound.
+/// The request for one operation. With `limit_staleness`, a local read (one from the node's own replica) is
+/// rejected if the node does not know how stale that replica is.
 pub(super) fn one(key: &str, input: &Input, limit_staleness: bool) -> Request<Full<Bytes>> {
     let path = format!("/v1/kv/default/{key}");
     let patch = |body: Value| request(Method::PATCH, &path, &body);

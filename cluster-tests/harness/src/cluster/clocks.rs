@@ -21,7 +21,8 @@ const SHARED_MEMORY: [&str; 2] = ["/dev/shm/faketime_shm_", "/dev/shm/sem.faketi
 /// The clock faults of a process. None by default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Clocks {
-    /// How far the boot clock is ahead of the machine's, in seconds.
+    /// How far the boot clock (`CLOCK_BOOTTIME`, the time since the machine booted) is ahead of the
+    /// machine's, in seconds.
     pub boot_ahead_s: Option<u32>,
     /// The file that contains the wall clock offset; see `step_wall`.
     pub wall: Option<PathBuf>,

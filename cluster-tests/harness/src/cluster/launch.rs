@@ -17,7 +17,7 @@ pub(super) fn bind_mount_wrapper(file: &Path, path: &str) -> Vec<String> {
 }
 
 impl Cluster {
-    /// Sets the boot clock offset of a node's next process, in seconds.
+    /// Sets how far the boot clock (`CLOCK_BOOTTIME`) of a node's next process is ahead, in seconds.
     pub(crate) fn set_boot_clock(&mut self, id: u64, ahead_s: u32) -> anyhow::Result<()> {
         self.node_mut(id)?.clocks.boot_ahead_s = Some(ahead_s);
         Ok(())
@@ -54,12 +54,16 @@ impl Cluster {
         Ok(())
     }
 
+    /// Describes how to start a node. Wrappers are commands that each set up one thing, such as a
+    /// namespace, and then execute the rest of the command line.
     pub(super) fn launch(&self, id: u64) -> anyhow::Result<Launch> {
         let node = self.node(id)?;
         let clocks = &node.clocks;
         let mut wrapper = self.network.as_ref().map(|network| network.enter(id)).unwrap_or_default();
         wrapper.extend(clocks.wrapper());
         wrapper.extend(self.hosts_wrapper());
+
+        // A node detects a power loss by a change of its machine's boot id, so each gets an id of its own.
         if self.options.boot_ids {
             wrapper.extend(bind_mount_wrapper(&self.boot_id_file(id), "/proc/sys/kernel/random/boot_id"));
         }

@@ -72,7 +72,8 @@ async fn acquire_permits(count: u32) -> anyhow::Result<SemaphorePermit<'static>>
 struct ClusterNode {
     http: SocketAddr,
     peer: SocketAddr,
-    /// The addresses of the standalone port and the cluster port.
+    /// The addresses of the two Redis ports: the one that acts as a standalone server, and the one that
+    /// speaks Redis Cluster.
     resp: [SocketAddr; 2],
     // Declared before the disk so that it is dropped first: the disk must not be unmounted under a running
     // process.
@@ -103,6 +104,7 @@ pub struct Cluster {
     network: Option<Network>,
     dir: Option<TempDir>,
     options: Options,
+    /// The number of initial nodes, which form the cluster. Nodes with higher ids join it later.
     bootstrap_nodes: u64,
     /// The last node id assigned. Ids are never reused.
     last_id: u64,

@@ -46,7 +46,7 @@ pub struct Options {
     pub threads: Option<u64>,
     /// Bytes of log after which a group takes a snapshot.
     pub snapshot_log: Option<u64>,
-    /// Bytes of a log segment; `None`: 4 MiB.
+    /// Bytes of a log segment; `None`: 4 MiB, or the server's default with `server_defaults`.
     pub log_segment: Option<u64>,
     /// Snapshot bytes that a node may send per second.
     pub snapshot_rate: Option<u64>,
@@ -55,9 +55,10 @@ pub struct Options {
     /// The cgroup memory limit at which the kernel kills a node, in bytes; see [`super::memory_limit`].
     pub memory_limit: Option<u64>,
     /// Milliseconds after which the cluster moves the replicas of a node that is down to other nodes.
-    /// Setting it also enables rebalancing. `None`: replicas and leaders stay where the test puts them.
+    /// Setting it also enables rebalancing. With `None` and without `server_defaults`, replicas and leaders
+    /// stay where the test puts them.
     pub replace_after: Option<u64>,
-    /// Milliseconds between consistency checks.
+    /// Milliseconds between consistency checks, in which the cluster compares the replicas of each group.
     pub verify_interval: Option<u64>,
     /// The request timeout of the nodes; `None`: the server's default.
     pub request_timeout: Option<Duration>,

@@ -50,7 +50,8 @@ impl Cluster {
         self.boot(id)
     }
 
-    /// Gives a node's machine a new boot id.
+    /// Gives a node's machine a new boot id, by which the node detects that it has lost power. With
+    /// `Options::boot_ids`, the node sees this file in place of the kernel's boot id.
     fn boot(&self, id: u64) -> anyhow::Result<()> {
         std::fs::write(self.boot_id_file(id), format!("{:032x}", rand::random::<u128>()))
             .context("write a boot id")

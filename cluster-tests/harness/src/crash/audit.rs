@@ -1,5 +1,5 @@
-//! The last check of the crash test. Each batch of rounds writes its own keys, and the audit verifies at
-//! the end that those keys have kept their values through all later crashes.
+//! The last check of the crash test. That test crashes nodes in rounds, and uses new keys every few rounds.
+//! The audit verifies at the end that the earlier keys have kept their values through all later crashes.
 
 use std::collections::{BTreeMap, HashSet};
 

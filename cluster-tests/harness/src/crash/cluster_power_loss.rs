@@ -85,6 +85,7 @@ async fn write(cluster: &Cluster, started: Instant) -> Vec<AcknowledgedWrite> {
     writes
 }
 
+/// A unique key for a write. The hash tag puts all keys in one slot, as `check_losses` requires.
 fn key(called: Duration) -> String {
     format!("{{blackout}}{}", called.as_nanos())
 }

@@ -131,8 +131,9 @@ async fn rounds(cluster: &mut Cluster, plan: &Plan, out: &mut impl Write) -> any
     Ok(())
 }
 
-/// The workload mix. It omits the burst workload, whose huge values would trigger constant snapshots, and
-/// the set workload, whose many keys would all have to be reread at the end.
+/// The workload mix, as names with optional weights. It omits the burst workload, whose huge values would
+/// trigger constant snapshots, and the set workload, whose many keys would all have to be reread at the
+/// end.
 fn mix() -> anyhow::Result<Mix> {
     Ok("register=3,cas,counter,append,ttl,lease,batch".parse()?)
 }
@@ -159,6 +160,9 @@ async fn run_round(
     if let Some(again) = crash.again {
         tokio::time::sleep(again).await;
         let all_ids = cluster.ids();
+
+        // With `semi-sync`, replicas sync after the acknowledgement, so cutting the power to all nodes
+        // could lose acknowledged writes. They are only killed.
         cluster.crash(&all_ids, crash.fault.power().filter(|_| !plan.semi_sync))?;
         all_ids.iter().try_for_each(|&id| cluster.start(id))?;
     }
@@ -181,6 +185,8 @@ async fn crash_victims(cluster: &mut Cluster, crash: &CrashRound) -> anyhow::Res
         });
         let (status, log) = cluster.exited(id).await.context("a node must stop when its disk fails")?;
         ensure!(!status.success(), "node {id} exited with {status} after its disk failed");
+
+        // Error 5 is EIO, which the disk injected.
         ensure!(log.contains("os error 5"), "node {id} did not log its disk failure");
         cluster.disk(id)?.fault(|faults| faults.failing = None);
         cluster.lose_power(id, crate::disk::PowerLoss::Dropped)?;

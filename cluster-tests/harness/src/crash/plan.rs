@@ -66,7 +66,8 @@ pub struct Plan {
     pub keep: Option<PathBuf>,
 }
 
-/// What happens to the victims.
+/// What happens to the victims. With `Error`, the disk fails every call of the kind `call` with EIO, once
+/// `after` of them have succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill,
@@ -89,7 +90,9 @@ impl Fault {
 pub(super) struct CrashRound {
     pub(super) fault: Fault,
     pub(super) victims: Vec<u64>,
+    /// The number of acknowledged writes to wait for before the fault.
     pub(super) after_writes: u64,
+    /// The pause between those writes and the fault.
     pub(super) after: Duration,
     /// If set, all nodes crash again this long after the victims restart.
     pub(super) again: Option<Duration>,

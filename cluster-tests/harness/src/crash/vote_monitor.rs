@@ -80,6 +80,8 @@ impl VoteMonitor {
     /// Starts monitoring every replica of every group on all running nodes.
     pub(crate) async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let mut groups = admin::data_groups(cluster).await?;
+
+        // Group 0 stores the cluster's metadata; the data groups store keys.
         groups.push(0);
         let votes = Arc::new(Mutex::new(Votes::default()));
         let task = tokio::spawn(poll_votes(cluster.endpoints(), groups, votes.clone())).abort_handle();

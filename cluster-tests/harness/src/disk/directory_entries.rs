@@ -25,6 +25,7 @@ pub(super) struct Names {
     durable: BTreeMap<OsString, Inode>,
     /// Changes not durable yet, in order, each with its number.
     pending: Vec<(u64, Change)>,
+    /// The number of the next change.
     next: u64,
 }
 

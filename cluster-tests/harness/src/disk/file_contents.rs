@@ -23,7 +23,7 @@ struct Layer {
     lost: bool,
     /// The file's length when the layer began; `None` once a later sync made the length durable.
     length: Option<usize>,
-    /// The previous contents of the sectors that this layer wrote.
+    /// The previous contents of the sectors that this layer wrote, by sector number.
     undo: BTreeMap<usize, Sector>,
 }
 
@@ -41,6 +41,7 @@ pub(super) struct Content {
     bytes: Vec<u8>,
     /// Oldest first.
     layers: Vec<Layer>,
+    /// The number of the next layer.
     next: u64,
 }
 

@@ -148,6 +148,7 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        // Only mode 0, plain allocation, is modelled. Flags such as those that punch holes are not.
         let done = match mode {
             0 => self.0.lock().reserve(inode.0, offset.saturating_add(length)),
             _ => Err(Errno::OPNOTSUPP),

@@ -239,8 +239,11 @@ impl Tree {
 /// Randomly decides which sectors or pages of one file survive.
 struct RandomSurvival<'a> {
     random: &'a mut StdRng,
+    /// The probability that a unit, or the file's new length, survives.
     probability: f64,
+    /// The number of sectors that survive or are lost as a unit: one, or a page.
     unit: usize,
+    /// Whether each unit survives, by unit number, so that all its sectors are treated alike.
     decided: BTreeMap<usize, bool>,
 }
 

@@ -31,7 +31,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of `BLPOP`, in seconds. A fault begins only when no operation is in flight at its node, so
 /// this also limits how long a blocked consumer delays the fault.
 const POP_TIMEOUT: &str = "0.2";
-/// Increments the client's own counter, and one that all script clients compete for.
+/// Increments the client's own counter (`KEYS[1]`), and one that all script clients compete for
+/// (`KEYS[2]`).
 const SCRIPT: &str = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
 
 /// The operation that a client repeats.
@@ -129,6 +130,7 @@ pub(super) struct Client {
     connected_to: Option<(usize, u64)>,
     resp: Option<Connection>,
     http: HttpClient,
+    /// The client's acknowledged operations and errors, from which it knows the replies to expect.
     ledger: Ledger,
 }
 

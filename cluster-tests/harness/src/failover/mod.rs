@@ -125,7 +125,8 @@ impl Plan {
             let leader = admin::leader(cluster, group).await?;
             let node = shared.nodes.iter().find(|node| node.id == leader).context("the leader is unknown")?;
 
-            // Clients avoid a node whose `gate` is locked, and reconnect when its generation changes.
+            // Locking `gate` waits for the node's operations in flight, and keeps clients away until the
+            // end of this iteration. They reconnect because its value has changed.
             let mut generation = node.gate.write().await;
             *generation += 1;
             shared.longest_us.store(0, Ordering::Relaxed);
@@ -178,6 +179,8 @@ async fn check_final_state(cluster: &Cluster, shared: &Shared, report: &mut Repo
     for queue in &shared.queues {
         let reply = connection.request(&["LRANGE", queue.as_str(), "0", "-1"]).await?;
         let Value::Array(jobs) = &reply else { anyhow::bail!("LRANGE {queue} returned {reply}") };
+
+        // Jobs that are still queued count as delivered, so that every pushed job must appear once.
         report.ledger.popped.extend(jobs.iter().filter_map(Value::bulk_text).map(str::to_owned));
     }
     report.ledger.check_jobs()?;

@@ -9,6 +9,7 @@ use anyhow::ensure;
 
 use super::client::Kind;
 
+/// What happens to a leader: `kill -9`, or SIGSTOP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     Kill,
@@ -21,6 +22,7 @@ pub(super) struct Ledger {
     pub(super) operations: BTreeMap<Kind, u64>,
     /// The number of increments of each key.
     pub(super) counters: BTreeMap<String, i64>,
+    /// The jobs (unique strings) that were pushed onto queues.
     pub(super) pushed: Vec<String>,
     pub(super) popped: Vec<String>,
     /// Errors and wrong replies.
@@ -47,7 +49,8 @@ impl Ledger {
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) ledger: Ledger,
-    /// For each fault, the longest time that a client of a surviving node waited for a reply. Sorted.
+    /// For each kind of fault, one duration per occurrence: the longest time that a client of a surviving
+    /// node waited for a reply. Sorted.
     pauses: BTreeMap<Fault, Vec<Duration>>,
 }
 

@@ -19,8 +19,9 @@ use crate::{admin, wait};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The server-side wait for a change.
 const CHANGE_WAIT: &str = "7s";
-/// The server-side wait for a change in the `verify` command. It is long enough for a slow machine, because
-/// `verify` counts a change only if it completes.
+/// The server-side wait for a change in the `verify` command, a fixed fault schedule that sets
+/// `keeps_redundancy`. It is long enough for a slow machine, because `verify` counts a change only if it
+/// completes.
 const VERIFY_CHANGE_WAIT: &str = "30s";
 /// The client-side timeout for such a change.
 const VERIFY_CHANGE_TIMEOUT: Duration = Duration::from_secs(35);
@@ -33,6 +34,7 @@ const VOTERS_MIN: usize = 3;
 /// One administrative change to request.
 #[derive(Debug)]
 pub(super) struct Job {
+    /// The number of this fault in the fault log.
     pub(super) number: u64,
     pub(super) kind: Kind,
     pub(super) group: u64,
@@ -43,8 +45,10 @@ pub(super) struct Job {
     /// Whether the group must still tolerate the loss of a node. It then alternates between three and four
     /// voters.
     pub(super) keeps_redundancy: bool,
-    /// Random bits that select the change.
+    /// Random bits that select the change. Their remainder picks a node or a slot. Bit 40, an arbitrary
+    /// high bit, decides between adding and removing.
     pub(super) random_bits: u64,
+    /// The fault log.
     pub(super) events: Events,
 }
 
@@ -57,6 +61,7 @@ impl Job {
 
     async fn execute(&self) -> String {
         for &(id, node) in &self.endpoints {
+            // `vote` returns the node's own view of the group, which works even without a leader.
             let Ok(Ok(view)) = timeout(QUERY_TIMEOUT, admin::vote(node, self.group)).await else { continue };
             let voters = view.summary.voters;
             let learners = view.summary.learners;

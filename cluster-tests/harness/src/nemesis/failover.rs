@@ -29,8 +29,10 @@ const NARROW_BYTES_PER_S: u64 = 50_000;
 #[derive(Debug)]
 pub(super) struct FailoverLog {
     epoch: Instant,
-    /// The impairments, each with the number of the fault that ends it, if any.
+    /// The impairments (an effect on the promise, and its period), each with the number of the fault whose
+    /// end also ends it, if any.
     impairments: Vec<(Option<u64>, Impairment)>,
+    /// When a fault took down the leader of a data group, in ns since `epoch`.
     leader_changes: Vec<u64>,
     /// The nodes at the time of the last network fault.
     nodes: BTreeSet<u64>,
@@ -54,6 +56,9 @@ impl FailoverLog {
 
     /// Records a fault that was injected between `from_ns` and now. `leaders` led data groups before it.
     pub(super) fn begin(&mut self, fault: u64, kind: Kind, nodes: &[u64], from_ns: u64, leaders: &[u64]) {
+        // `NodeFailure` counts the node as down. Under `Delay` any request may time out, and under
+        // `Exemption` the promise does not apply. Effects that no fault ends last for the rest of the
+        // round.
         let failures = nodes.iter().map(|&node| Effect::NodeFailure(node));
         let (until_end_of, effects): (Option<u64>, Vec<Effect>) = match kind {
             Kind::Kill | Kind::Power | Kind::Boot | Kind::Pause | Kind::Rolling => {

@@ -1,5 +1,9 @@
 //! Injects each kind of fault of the nemesis (the random fault test): picks the affected nodes (the
 //! victims), applies the fault, and returns how to undo it.
+//!
+//! A fault that acts on a node's process adds the node to `reserved`, so that no other fault touches the
+//! process until it is undone. *Free* nodes are running, not reserved and not being removed. `free_nodes`
+//! and `all_nodes` return a random order, in which a leader comes first half of the time.
 
 use std::time::Duration;
 
@@ -30,7 +34,8 @@ const META_GROUP: u64 = 0;
 const BOOT_AHEAD_S_MAX: u32 = 10_000_000;
 
 impl Injector<'_> {
-    /// Injects a fault. Returns `None` if no victim is available.
+    /// Injects a fault, which `number` identifies in the fault log. Returns `None` if no victim is
+    /// available.
     pub(super) async fn inject(
         &mut self,
         number: u64,
@@ -59,6 +64,8 @@ impl Injector<'_> {
         }
     }
 
+    /// Kills one node, a majority or all. `Power` also cuts their disks' power, and `Boot` kills one node
+    /// and changes its boot clock, as a reboot does.
     async fn kill(
         &mut self,
         planned: &PlannedFault,
@@ -125,6 +132,8 @@ impl Injector<'_> {
         }))
     }
 
+    /// Degrades or cuts links. One partition in eight imitates a firewall, which blocks only the peer port
+    /// of one node.
     async fn network(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> anyhow::Result<Injected> {
         let nodes = self.all_nodes(random).await;
         let mut shape = None;
@@ -215,6 +224,7 @@ impl Injector<'_> {
         }))
     }
 
+    /// Requests an administrative change in the background.
     async fn change(&mut self, number: u64, kind: Kind, random: &mut StdRng) -> Option<Injected> {
         // Only leadership transfers and snapshots may target the meta group, because the cluster manages
         // its membership automatically.
@@ -256,7 +266,8 @@ fn conditions(kind: Kind, random: &mut StdRng) -> Conditions {
     match kind {
         Kind::Partition => Conditions::cut(Cut::Silent),
         Kind::Reset => Conditions::cut(Cut::Reset),
-        // Half of the delays are within the supported round trip.
+        // Half of the delays are within the longest round trip at which a cluster must work as usual, 200
+        // ms.
         Kind::Delay if random.random_bool(0.5) => {
             Conditions { delay: ms(random, 80), jitter: ms(random, 20), ..perfect }
         }

@@ -23,7 +23,8 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const WRITES: u64 = 50;
 
 impl Injector<'_> {
-    /// Heals every fault and starts every stopped node.
+    /// Heals every fault and starts every stopped node, except those whose removal was requested
+    /// (`leaving`) and removed ones that were restarted under their old ids (`zombies`).
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.end_all().await?;
         if let Ok(network) = self.cluster.network() {
@@ -42,7 +43,8 @@ impl Injector<'_> {
         check_serving(self.cluster, keys).await
     }
 
-    /// Waits until every node serves every group and writes resume. Returns how long that took.
+    /// Waits until every node serves every group and writes resume. Returns how long that took. `keys` is
+    /// the number of workload keys that every node must be able to read.
     pub(super) async fn await_recovery(&mut self, keys: u64) -> anyhow::Result<Duration> {
         let started = Instant::now();
         while self.jobs.join_next().await.is_some() {}
@@ -126,6 +128,7 @@ async fn groups(cluster: &Cluster) -> anyhow::Result<Vec<(u64, Vec<u64>)>> {
     Ok(view.groups.iter().map(|group| (u64::from(group.id), members(group))).collect())
 }
 
+/// Whether two members have applied the same index but report different digests (hashes of their state).
 async fn differ_at_same_index(cluster: &Cluster, group: u64, members: &[u64]) -> bool {
     let mut seen: BTreeMap<u64, String> = BTreeMap::new();
     for &id in members {

@@ -92,12 +92,16 @@ impl RespClient {
     }
 }
 
+/// Returns a transaction's outcome and lists. Every error reply except `UNKNOWN` means that nothing was
+/// applied.
 fn classify(
     operations: &[ListOperation],
     method: TxnMethod,
     reply: Result<Value, SendError>,
 ) -> (Outcome, Vec<Vec<u64>>) {
     let changes = operations.iter().any(|(_, element)| element.is_some());
+
+    // The outcome without a usable reply. A transaction that only reads has no effect, so it has failed.
     let lost = if changes { Outcome::Unknown } else { Outcome::Fail };
     match reply {
         Err(SendError::NotSent(_)) => (Outcome::Fail, Vec::new()),

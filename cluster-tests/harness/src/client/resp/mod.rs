@@ -1,9 +1,11 @@
 //! A Redis protocol client that classifies every operation's outcome, as [`super::Client`] does over HTTP.
 //!
-//! A failed connect is `fail` (certainly not applied), as is any error reply except `UNKNOWN`. A broken
-//! connection, a timeout and `UNKNOWN` are `unknown` (possibly applied). A read without a reply is `fail`,
-//! since it has no effect. On the cluster port the client follows `MOVED`, which means that nothing was
-//! executed. This protocol carries no versions or group times.
+//! A failed connect is `fail` (certainly not applied), as is any error reply except `UNKNOWN` and the
+//! not-a-number error of an increment, which is a definite result. A broken connection, a timeout and
+//! `UNKNOWN` are `unknown` (possibly applied). A read without a reply is `fail`, since it has no effect. On
+//! the cluster port, which speaks Redis Cluster, the client follows `MOVED`, which means that nothing was
+//! executed. This protocol carries no versions and no group times (the replicated clock by which keys
+//! expire).
 
 mod lists;
 mod queues;
@@ -65,7 +67,7 @@ impl RespClient {
         classify(input, Err(SendError::NotSent("too many redirections".into())))
     }
 
-    /// The number of connections opened to a node so far, which identifies the current one.
+    /// The number of attempts to connect to a node so far, which identifies the current connection.
     pub fn connections(&self, node: SocketAddr) -> u64 {
         self.opened.get(&node).copied().unwrap_or(0)
     }

@@ -66,6 +66,8 @@ impl RespClient {
     }
 }
 
+/// The outcome of a command without a valid reply. It certainly had no effect if it was not sent, or got
+/// any error but `UNKNOWN`, by which a node says that it may have been applied.
 fn failure_outcome(result: &Result<Value, SendError>) -> Outcome {
     match result {
         Err(SendError::NotSent(_)) => Outcome::Fail,
