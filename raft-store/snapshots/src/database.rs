@@ -41,10 +41,12 @@ const LEAF_FANOUT: usize = 4;
 const ZSTD_LEVEL: i32 = -7;
 /// The slot utilisation that sled maintains in each file by relocating leaves. 0 disables relocation.
 const FILL_RATIO: f32 = 0.0;
+/// The number of attempts to open a database whose files are locked.
 const LOCK_TRIES_MAX: u32 = 100;
 /// The size from which a value is worth moving out of the last leaf, in bytes.
 const LARGE_VALUE_BYTES: usize = 32 << 10;
-/// Separates the key of a large value from the number of the filler that follows it.
+/// Separates the key of a large value from the number of a *filler*: one of the empty values that are
+/// appended before a flush.
 const FILLER_MARK: [u8; 4] = [0; 4];
 
 type Db = sled::Db<LEAF_FANOUT>;

@@ -40,8 +40,11 @@ const CORRUPT: &str = ".corrupt";
 const COOKIE: &str = "durability_cookie";
 const COOKIE_BYTES: usize = 64;
 const COOKIE_VERSION: u16 = 1;
+/// sled XORs the cookie's CRC32 with this value.
 const CRC_MASK: u32 = 0xAF;
+/// sled's subdirectory for its metadata log and the snapshots of that log.
 const METADATA: &str = "metadata";
+/// sled's subdirectory for the files that contain the data.
 const SLABS: &str = "slabs";
 
 const RESERVE: &str = "RESERVE";
@@ -58,6 +61,8 @@ pub(crate) struct SnapshotDir {
     root: PathBuf,
     /// The generation suffix of each database's directory, incremented each time the database is hard-linked.
     links: Mutex<BTreeMap<u64, u32>>,
+    /// The corrupt databases that earlier processes have kept. They are deleted when another one is set
+    /// aside.
     corrupt_before: Mutex<Vec<PathBuf>>,
     _lock: File,
 }
@@ -174,6 +179,9 @@ impl DatabaseBackend for SnapshotDir {
         let unfinished = self.unfinished(number)?;
         fs::rename(path, &unfinished)?;
         sync(&self.root)?;
+
+        // `File::create` truncates the files, which frees their space although a handle may still have them
+        // open.
         entries(&unfinished.join(SLABS))?.into_iter().try_for_each(|(path, _)| File::create(path).map(drop))
     }
 
@@ -319,7 +327,8 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     )))
 }
 
-/// An unknown format is not treated as corruption, because a newer version can read it.
+/// Fails if the cookie is intact and has an unknown format version. That is not treated as corruption,
+/// because a newer version can read it. A damaged cookie is left for sled to report.
 fn check_version(cookie: &Path) -> io::Result<()> {
     let cookie = fs::read(cookie)?;
     let Some((body, crc)) = cookie.split_at_checked(COOKIE_BYTES - 4) else { return Ok(()) };

@@ -57,6 +57,7 @@ pub(crate) struct SnapshotDisk {
     pub(crate) resident: AtomicUsize,
     /// The bytes that open databases have read, which sled also keeps in memory.
     pub(crate) cached: AtomicUsize,
+    /// For tests: how many of the next flushes fail, and with which error.
     #[cfg(any(test, feature = "simulation"))]
     pub(crate) injected: Mutex<(u32, io::ErrorKind)>,
 }
@@ -119,6 +120,7 @@ impl SnapshotDisk {
         self.backend.free().map(|free| free.saturating_sub(self.limits.withheld_bytes))
     }
 
+    /// Returns why the disk is too full for snapshots, or `None` if it is not.
     pub(crate) fn full(&self) -> Option<String> {
         self.free_space.full(self.free_bytes())
     }
@@ -137,7 +139,8 @@ impl SnapshotDisk {
         }
     }
 
-    /// Converts an I/O error, and records a full disk or a fatal write failure for the whole store.
+    /// Converts an I/O error, and records a full disk or a fatal write failure for the whole store. `wrote`
+    /// says whether the failed action was a write.
     pub(crate) fn failed(&self, action: &str, wrote: bool, error: io::Error) -> SnapshotError {
         let error = SnapshotError::failed(format!("{action} in {}", self.backend.name()), error);
         match &error {

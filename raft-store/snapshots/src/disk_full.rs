@@ -17,6 +17,8 @@ use crate::limits::disk_bytes_for;
 /// At maximum backoff on a full disk, one write attempt in this many is allowed.
 const ATTEMPT_INTERVAL_MAX: u32 = 64;
 
+/// A lack of disk space. A `Predicted` one ends when `needed` bytes are free. In an `Observed` one, `free` is
+/// the reported free space when the write failed, and `attempts` counts the calls of `admits` since it began.
 #[derive(Debug, Clone)]
 enum Shortage {
     Predicted { needed: u64, reason: String },
@@ -28,6 +30,8 @@ enum Shortage {
 /// currently reports, if any.
 #[derive(Debug)]
 pub(crate) struct FreeSpace {
+    /// The space that snapshots must leave free. An observed shortage ends when the free space has grown by
+    /// this much.
     reserved_bytes: u64,
     shortage: Mutex<Option<Shortage>>,
     /// The number of consecutive write attempts whose estimated size exceeded the free space.
@@ -88,6 +92,8 @@ impl FreeSpace {
         self.shortage.lock().take_if(|shortage| !matches!(shortage, Shortage::Permanent { .. }));
     }
 
+    /// Returns the reason for the current shortage, if there is one. A shortage that has ended is cleared
+    /// first.
     pub(crate) fn full(&self, free: Option<u64>) -> Option<String> {
         let mut shortage = self.shortage.lock();
         let over = match &*shortage {

@@ -25,9 +25,12 @@ pub(crate) const CHANGES: &[u8] = b"c";
 const CHUNKS: &[u8] = b"e";
 
 const VERSION: u8 = 1;
+/// The magic number of a chunk.
 const CHUNK: [u8; 4] = *b"QSch";
+/// The magic number of a record.
 const RECORD: [u8; 4] = *b"QSre";
 
+/// The size of the magic number, the version and the checksum.
 const SEAL_BYTES: usize = 4 + 1 + 4;
 
 fn checksum(magic: [u8; 4], version: u8, body: &[u8]) -> u32 {
@@ -87,11 +90,13 @@ impl StoreFrame {
         Self { id, index, uncompressed_len: chunk.len() as u32, compressed }
     }
 
+    /// Gives a received frame the snapshot id and index under which this node stores it.
     pub(crate) fn readdress(self, id: SnapshotId, index: u32) -> Self {
         Self { id, index, ..self }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
+        // The id, the index and the length take 20 bytes.
         let mut body = Vec::with_capacity(20 + self.compressed.len());
         put_id(&mut body, self.id);
         put_u32(&mut body, self.index);

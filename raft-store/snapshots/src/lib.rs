@@ -13,7 +13,8 @@
 //! A database is append-only, and is deleted when its snapshot is neither current nor in use. No database
 //! lives long, so any problem in one is temporary.
 //!
-//! Chunks are opaque bytes: the store knows neither their format nor openraft.
+//! Chunks are opaque bytes, except to `StoredSnapshot::validate`, which passes them to the validator of
+//! `quorate-state`. The store does not know openraft.
 //!
 //! Calls block on disk I/O. Dropping a handle or writer does not: its data is removed by a later call or at
 //! the next startup.
@@ -200,12 +201,12 @@ impl SnapshotStore {
     }
 
     /// Durably makes `snapshot` its group's current one. Returns `false` if the group already has a newer
-    /// snapshot.
+    /// snapshot, or if `snapshot` is a placeholder.
     ///
     /// # Errors
     ///
     /// - [`SnapshotError::Foreign`] if the snapshot belongs to another store. Nothing has changed.
-    /// - [`SnapshotError::Lost`] if the database that contains the snapshot has failed.
+    /// - [`SnapshotError::Lost`] if the snapshot is known to be corrupt, or its database has failed.
     /// - [`SnapshotError::Full`] if disk space is insufficient, and [`SnapshotError::Failed`] or
     ///   [`SnapshotError::Closed`] if the store fails or has failed.
     pub fn commit(&self, snapshot: &StoredSnapshot) -> Result<bool> {

@@ -1,5 +1,6 @@
 //! Writing and reading one stored snapshot. It is written chunk by chunk, from this node's map or from
-//! another node's frames.
+//! another node's frames. A *frame* is a compressed chunk with its snapshot id, index and checksum. A long
+//! frame is stored as several *pieces*, each one value in the database.
 
 use std::fmt;
 use std::sync::Arc;
@@ -200,8 +201,8 @@ impl StoredSnapshot {
         Ok(self.read(index)?.0)
     }
 
-    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys.
-    /// Blocks on the disk.
+    /// Reads all chunks and checks that the snapshot loads, apart from the values of the `exempt` keys,
+    /// which an operator has marked for removal. Blocks on the disk.
     ///
     /// # Errors
     ///
@@ -225,6 +226,7 @@ impl StoredSnapshot {
     /// Signals that the caller has finished reading for now. Closes the sled database if no other handle uses
     /// it, which blocks on the disk.
     pub fn close_if_unused(&self) {
+        // The two references are the store's and this handle's.
         let Some(database) = self.database.as_ref().filter(|database| Arc::strong_count(database) == 2)
         else {
             return;

@@ -84,7 +84,8 @@ impl SnapshotDatabase {
         Ok(value)
     }
 
-    /// Returns the database's records of snapshot changes. A corrupt record is logged and skipped.
+    /// Returns the database's records, each of which says which snapshot of a group is current. A corrupt
+    /// record is logged and skipped.
     pub(crate) fn changes(&self) -> Result<Vec<StoreChange>> {
         let pairs = self.read(|handle| handle.pairs(frame::CHANGES))?;
         let mut changes = Vec::with_capacity(pairs.len());
@@ -105,6 +106,9 @@ impl SnapshotDatabase {
 
     fn read<T>(&self, operation: impl Fn(&dyn DatabaseHandle) -> io::Result<T>) -> Result<T> {
         self.disk.check_health()?;
+
+        // First try under the shared lock. If the database is closed or the read fails, try under the write
+        // lock, and then with a newly opened handle.
         if let Some(Ok(result)) = self.state.read().handle.as_deref().map(&operation) {
             return Ok(result);
         }
