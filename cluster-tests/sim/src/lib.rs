@@ -5,8 +5,9 @@
 //! [`Violation`]s. [`seed_sweep`] runs many seeds.
 //!
 //! **Real**: the node, with its groups, openraft, routing, bootstrap, membership, snapshots and expiry; the
-//! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their formats
-//! and recovery. In the profile `redis`, also the Redis server, from the bytes on a connection.
+//! transport, with its frames, links and queues; the log, the maps and the snapshot store, with their
+//! formats and recovery. In the profiles with Redis clients, also the Redis server, from the bytes on a
+//! connection.
 //!
 //! **Simulated**: the byte streams below the transport ([`world::net`]); disks (in memory, with lost and torn
 //! writes, I/O errors and disk full); the log's writer thread (a scheduler step with sampled sync latency);

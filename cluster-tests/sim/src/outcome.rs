@@ -12,7 +12,7 @@ use crate::profiles::Profile;
 pub struct Options {
     /// How long faults are injected, in simulated seconds. By default it is derived from the seed.
     pub seconds: Option<u64>,
-    /// The profile that restricts the plan.
+    /// The profile, which restricts the faults and workloads that the seed chooses to one area.
     pub profile: Profile,
     /// Whether events are printed on standard output as they happen.
     pub print: bool,
@@ -21,10 +21,8 @@ pub struct Options {
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The name of the invariant, or `history`, `transactions`, `shown-expired`, `failover`, `liveness`,
-    /// `majority-liveness`, `group-liveness`, `staged-leak`, `backup`, `starvation`, `entry-count`,
-    /// `redis-history`, `redis-error`, `stale-copy`, `pubsub`, `coordinator`, `idempotency`,
-    /// `idempotency-blocked`, `panic` or `stuck`.
+    /// The name of the invariant or check, such as `history`, `transactions`, `failover`, `liveness` or
+    /// `stale-copy`. It is `panic` after a panic, and `stuck` if the simulation did not finish.
     pub kind: String,
     /// A human-readable description.
     pub detail: String,
@@ -47,10 +45,11 @@ pub struct Outcome {
     pub trace_hash: u64,
     /// The simulated duration, in seconds.
     pub simulated_s: f64,
-    /// The writes that the check of the failover promise applied to.
+    /// How many writes were covered by the check that a leader change causes no errors while a majority
+    /// works.
     pub failover: Coverage,
-    /// The most chunks of incomplete large values that one node had staged at a time. It is only sampled if
-    /// the plan reduces the chunk size.
+    /// The most chunks of incomplete large values that one node held (had staged) at a time. It is only
+    /// sampled if the plan reduces the chunk size.
     pub staged_chunks_max: u64,
     /// The clients' history. Not serialised.
     #[serde(skip)]

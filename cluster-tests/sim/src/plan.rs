@@ -1,8 +1,9 @@
 //! The plan of one seed: cluster size, fault kinds and rates, and client workloads.
 //!
-//! Uses swarm testing (Groce, Zhang, Eide, Chen and Regehr, "Swarm Testing", ISSTA 2012): each seed omits a
-//! random half of the possible features. A feature that is always on can mask bugs, and omitting some makes
-//! rare combinations more likely.
+//! Uses swarm testing (Groce, Zhang, Eide, Chen and Regehr, "Swarm Testing", ISSTA 2012): each seed enables
+//! only a random subset of the features, for example about 15, 40 or 70% of the faults. A feature that is
+//! always on can mask bugs, and omitting some makes rare combinations more likely. A *profile*
+//! (`profiles.rs`) may then override parts of the plan, to concentrate on one area.
 
 use quorate_checker::clock_bounds::Tolerances;
 use quorate_checker::failover::ROUND_TRIP_SUPPORTED_NS;
@@ -80,8 +81,8 @@ pub enum Fault {
     /// Links drop large packets, as with a wrong MTU. It is sampled separately too.
     LargePacketLoss,
     /// A leadership transfer while messages to the leader are delayed, so that old responses arrive after
-    /// another node leads. This fault and the ones below consist of several steps, and only profiles use
-    /// them. Ordinary plans sample the steps as separate faults.
+    /// another node leads. Only profiles use this fault and the ones below. Most of them consist of several
+    /// steps, which ordinary plans sample as separate faults.
     LateResponses,
     /// A leadership transfer whose vote requests are delayed until about when another node is elected. Such
     /// requests override leases, including that of the new leader.
@@ -145,7 +146,8 @@ pub enum CacheLimit {
     Node,
 }
 
-/// The relaxed durability mode that a simulation tests.
+/// The relaxed durability mode that a simulation tests. A `sync` write is acknowledged once a majority has
+/// it on disk, a `semi-sync` write before it is on disk, and an `async` write before it is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DurabilityMode {
     /// All writes are `sync`.
@@ -251,8 +253,8 @@ pub struct Plan {
     pub chunk_bytes: usize,
     /// The number of additional clients whose values span several chunks.
     pub large_value_clients: u64,
-    /// Whether the simulation continues until no chunks of incomplete large values remain staged, which may
-    /// take another simulated minute.
+    /// Whether the simulation continues until the nodes have dropped all chunks of incomplete large values
+    /// (staged chunks), which may take another simulated minute.
     pub checks_staged_leaks: bool,
     /// The largest key quota of the eviction workload's namespace. 0 disables the workload.
     pub eviction_keys_max: u64,
@@ -264,7 +266,7 @@ pub struct Plan {
     pub changes_namespaces: bool,
     /// Which writes are acknowledged before they are on disk.
     pub durability: DurabilityMode,
-    /// Keys of each kind.
+    /// The number of keys of each kind, such as registers or counters, that the clients share.
     pub keys: u64,
     /// Longest pause of a client between two operations, ns.
     pub pause_ns: u64,
@@ -358,8 +360,8 @@ fn faults(random: &mut StdRng) -> Vec<Fault> {
 }
 
 impl Plan {
-    /// Replaces the clients with those of the Redis server. Their runs are short, and have frequent faults of
-    /// the same kinds.
+    /// Replaces the clients with those of the Redis server. Their simulations are short, so faults are more
+    /// frequent, but of the same kinds.
     pub(crate) fn for_redis(self, seed: Seed) -> Self {
         let random = &mut seed.stream("redis plan");
         let limits = [CacheLimit::None, CacheLimit::None, CacheLimit::Namespace, CacheLimit::Node];
@@ -384,7 +386,8 @@ impl Plan {
     }
 
     /// How far expiry may deviate from real time under this plan's faults. Crashes and outages do not
-    /// increase the tolerance.
+    /// increase the tolerance. `Tolerances::NONE` sets no bound at all: expiry is then checked only against
+    /// the group's replicated clock.
     pub(crate) fn expiry_tolerances(&self) -> Tolerances {
         let harmless = [
             Fault::MoveSlots,

@@ -4,6 +4,12 @@
 //! Some profiles are *scripted*: they run a fixed sequence of faults that once exposed a bug. Others are
 //! *scenarios*, which measure the coordinator of cross-group writes. That node commits the unconditional
 //! writes of many clients in one transaction, called a *commit round*.
+//!
+//! The base plans in `with_profile` are `calm` (the generated plan without its optional extras), `three`
+//! (one group of three voters, and one key of each kind), `quick`, `scripted` and `measured`. A fault that
+//! is listed several times is chosen more often. `timing_ms` is the heartbeat interval and the shortest and
+//! longest election timeout. `pinned_readers` are clients that only read, each at one node, to detect stale
+//! reads.
 
 use clap::ValueEnum;
 use quorate_checker::history::Consistency;
@@ -57,12 +63,13 @@ pub enum Profile {
     Namespaces,
     /// Read-through from an origin database, with leader changes and slot migrations.
     Origin,
-    /// All writes are `semi-sync`. In addition to the generated faults, minorities lose power and any
-    /// processes are killed.
+    /// All writes are `semi-sync`: acknowledged before they are on disk. In addition to the generated
+    /// faults, minorities lose power and any processes are killed.
     SemiSync,
     /// Majorities lose power, with one `semi-sync` namespace and one `sync` namespace.
     Blackout,
-    /// Leaders of an `async` namespace crash or are isolated. In some seeds they only transfer leadership.
+    /// Leaders of an `async` namespace, which acknowledges writes before they are committed, crash or are
+    /// isolated. In some seeds they only transfer leadership, and slots migrate.
     Async,
     /// Mostly one failed node at a time, for longer than a request timeout, so that writes may not time out.
     Failover,
@@ -86,8 +93,8 @@ pub enum Profile {
     /// A majority or all nodes are down until keys have passed their expiry times. Commands, scripts and
     /// transactions then read these keys.
     Outages,
-    /// Clients of the Redis server mix all kinds of commands on few keys, beside caches, backups and the
-    /// generated faults.
+    /// Clients of the Redis server mix all kinds of commands on few keys, beside client-side caches,
+    /// backups and the generated faults.
     Redis,
     /// Scripted: a leader's log or snapshot store fails while requests wait at that node.
     FailedLeader,

@@ -50,6 +50,7 @@ pub(crate) fn inject(sim: &mut Simulation) -> Result<(), Violation> {
     }
 }
 
+/// Makes the leader's storage fail, and sends it requests in the moment before its process exits.
 fn fail_leader(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("the cluster serves", WITHIN_NS, |cluster| {
         liveness::has_leaders(cluster) && cluster.all_ready()
@@ -188,6 +189,8 @@ fn narrow_two_links_of_the_leader(sim: &mut Simulation) -> Result<(), Violation>
     Err(Violation::new("narrow-links", detail))
 }
 
+/// Destroys the group's first candidate after the others have voted for it, but before it has sent them an
+/// entry. The later phases of the simulation check that the group still recovers.
 fn lose_candidate(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("two empty replicas have voted for the third", WITHIN_NS, |cluster| {
         candidate(cluster).is_some()

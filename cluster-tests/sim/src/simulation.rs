@@ -41,9 +41,10 @@ pub(crate) trait Workload {
 /// A cluster with everything that acts on it or observes it in each tick.
 pub(crate) struct Simulation {
     pub(crate) cluster: Cluster,
+    /// The fault injector.
     pub(crate) nemesis: Nemesis,
     pub(crate) observer: ReplicaObserver,
-    /// The most chunks of incomplete large values that one node has had staged at a time.
+    /// The most chunks of incomplete large values that one node has held (had staged) at a time.
     pub(crate) staged_chunks_max: u64,
     workloads: Vec<Box<dyn Workload>>,
 }

@@ -3,6 +3,9 @@
 //! The process is real code on its own tokio runtime with a paused clock, which jumps from timer to timer as
 //! far as [`Machine::tick`] allows. Computation takes no time. A crash drops the runtime. The disks keep
 //! their contents or, after a power loss, the synced data and a random part of the rest.
+//!
+//! *True time* is the simulator's own time, from which the machine's clocks may drift. `simulation::enter`
+//! makes the node's code read this machine's clocks and random numbers until its guard is dropped.
 
 use std::io;
 use std::rc::Rc;
@@ -31,7 +34,7 @@ use crate::world::net::{NodeNet, SimNetwork};
 use crate::world::trace::Trace;
 
 /// How long the log's writer idles before marking its last batch as synced, and between retries on a full
-/// disk.
+/// disk, in ns.
 const IDLE_NS: u64 = SECOND;
 
 /// Maximum number of snapshot store writes before an injected failure.
@@ -47,6 +50,7 @@ enum ProcessState {
 
 /// One machine.
 pub(crate) struct Machine {
+    /// The id of the machine's node.
     pub(crate) number: u64,
     /// The number of processes started on this machine.
     pub(crate) starts: u64,
@@ -56,7 +60,9 @@ pub(crate) struct Machine {
     /// or some replica had not yet recovered from an earlier power loss.
     ended_in_doubt: bool,
     pub(crate) clock: Rc<Clock>,
+    /// The disk under the write-ahead log.
     pub(crate) disk: FaultyDisk,
+    /// The disk under the snapshot store.
     pub(crate) snapshots: FaultySnapshots,
     /// The minimum and maximum sync latency, in ns.
     pub(crate) sync_ns: (u64, u64),
@@ -66,9 +72,9 @@ pub(crate) struct Machine {
     pub(crate) timings_ms: Option<[[u64; 3]; 2]>,
     is_disk_full: bool,
     process_state: ProcessState,
-    /// When the sync in progress completes.
+    /// When the log's sync in progress completes, in ns of true time.
     synced_ns: Option<u64>,
-    /// When the log last did something.
+    /// When the log last completed a sync or its idle work, in ns of true time.
     idle_since_ns: u64,
     random: StdRng,
     network: SimNetwork,
@@ -145,6 +151,9 @@ impl Machine {
         self.process_state = ProcessState::Off;
         if power_lost {
             self.clock.power_loss();
+
+            // The log adds its number of failures to the boot id, so a step of one could repeat an earlier
+            // sum.
             self.boot_id += 1 << 32;
         }
     }
@@ -228,7 +237,7 @@ impl Machine {
         Some(self.process()?.http.get_or_init(|| Arc::new(NodeInProcess::new(node.clone()))).clone())
     }
 
-    /// The near cache of the application next to the node.
+    /// The near cache (a cache inside a client's process) of the application next to the node.
     pub(crate) fn near_cache(&self) -> NodeNearCache {
         self.process().map(|process| process.near.clone()).unwrap_or_default()
     }
@@ -240,7 +249,8 @@ impl Machine {
         Some(failed.map(|check| format!("{}: {}", check.name, check.detail)).collect())
     }
 
-    /// A replica's current state, without its new entries, slots and digest. `None` if it is not open here.
+    /// A replica's current state, without the fields `new_entries`, `slots` and `digest`. `None` if it is
+    /// not open here.
     pub(crate) fn probe(&self, group: u32) -> Option<Replica> {
         self.process()?.probe(self, group)
     }

@@ -3,6 +3,9 @@
 //! Simulated time advances in *ticks* of one millisecond. Each tick first delivers the packets that are
 //! due, then runs the machines one at a time, in random order, until the end of the tick. Machines never
 //! run concurrently, and one machine's actions reach the others in the next tick at the earliest.
+//!
+//! *True time* is this simulated time, from which the clocks of the machines may drift. Group 0 is the meta
+//! group, which stores the cluster metadata. The data groups are numbered from 1.
 
 mod failover_log;
 pub(crate) mod machine;
@@ -38,6 +41,7 @@ const MEMORY_MAX: u64 = 80 << 10;
 /// The complete state of a simulated cluster.
 pub(crate) struct Cluster {
     pub(crate) plan: Plan,
+    /// The true time since the start, in ns.
     pub(crate) now_ns: u64,
     pub(crate) network: SimNetwork,
     pub(crate) machines: BTreeMap<u64, Machine>,
@@ -46,7 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) history: Vec<Operation>,
     /// The history of transactions.
     pub(crate) transactions: Vec<Transaction>,
-    /// The writes and impairments, for the check of the failover promise.
+    /// The requests and faults, for the check that a leader change causes no errors while a majority works.
     pub(crate) failover: FailoverLog,
     /// Nodes that clients cannot reach.
     pub(crate) unreachable: Vec<u64>,
@@ -57,6 +61,7 @@ pub(crate) struct Cluster {
     /// The sum of all suspends, in ns. A simulated suspend takes no true time, so a machine's boot clock can
     /// be this far ahead of the others.
     pub(crate) suspended_ns: u64,
+    /// The directory that contains the nodes' identity files.
     dir: String,
     /// The most groups that the faults may have added. Their ids follow those of the plan.
     pub(crate) added_groups: u32,
@@ -175,8 +180,9 @@ impl Cluster {
         self.machines.values().filter(is_reachable).collect()
     }
 
-    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], the voters that may
-    /// have lost entries must remain a minority in each group.
+    /// Returns whether a machine may lose power now. With [`DurabilityMode::SemiSync`], writes are
+    /// acknowledged before they are on disk, so the voters that may have lost entries must remain a
+    /// minority in each group.
     pub(crate) fn may_lose_power(&self, number: u64) -> bool {
         let stays_minority = |group| {
             let forgot = |voter: &&u64| **voter == number || self.machines[voter].may_have_forgotten(group);
@@ -188,8 +194,8 @@ impl Cluster {
         self.plan.durability != DurabilityMode::SemiSync || (1..=self.plan.groups).all(stays_minority)
     }
 
-    /// The most chunks that any node has staged now. A chunk is staged while its large value is still
-    /// incomplete.
+    /// The most chunks that any node has staged now. A large value is written in chunks, which are staged
+    /// (held back) until the value is complete.
     pub(crate) fn staged_chunks(&self) -> u64 {
         self.machines.values().filter_map(Machine::node).map(ClusterNode::staged_chunks).max().unwrap_or(0)
     }
@@ -217,12 +223,12 @@ impl Cluster {
         probes.filter(|replica| replica.leads).max_by_key(|replica| replica.vote).map(|replica| replica.node)
     }
 
-    /// Whether the node of every running process has finished starting.
+    /// Whether the node of every process, paused or not, has finished starting.
     pub(crate) fn all_started(&mut self) -> bool {
         self.machines.values().all(|machine| !machine.is_up() || machine.node().is_some())
     }
 
-    /// Whether every running node reports that it is ready.
+    /// Whether the node of every process, paused or not, reports that it is ready.
     pub(crate) fn all_ready(&mut self) -> bool {
         self.machines
             .values()

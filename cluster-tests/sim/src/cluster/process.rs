@@ -1,4 +1,8 @@
 //! One simulated process of a node: its runtime, its open log, and the node once it has started.
+//!
+//! The log has no writer thread here. `Machine` does that thread's work in steps, and so decides how long a
+//! sync takes. A machine's `World` supplies its clocks and random numbers to the code that runs while it is
+//! entered.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,13 +28,16 @@ const PAUSE_THRESHOLD: Duration = Duration::from_millis(20);
 /// One run of a node, from start to exit.
 pub(crate) struct Process {
     node: Option<ClusterNode>,
+    /// Receives the result of the node's start.
     starting: oneshot::Receiver<anyhow::Result<(ClusterNode, Option<Server>)>>,
     /// The Redis server, if the node has started and has a Redis port.
     pub(crate) redis: Option<Server>,
+    /// Runs the work of the log's writer thread.
     steps: LogSteps,
     log: SharedLog,
+    /// Why the node could not start.
     failed: Option<String>,
-    /// The near cache of the application next to this node.
+    /// The near cache (a cache inside a client's process) of the application next to this node.
     pub(crate) near: NodeNearCache,
     /// The HTTP API, which is built at its first use.
     pub(crate) http: OnceLock<Arc<NodeInProcess>>,

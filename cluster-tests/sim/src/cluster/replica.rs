@@ -66,12 +66,13 @@ pub(crate) struct Replica {
     pub(crate) snapshot: Option<LogId>,
     /// Its newest configuration.
     pub(crate) members: Members,
-    /// Group time, ms.
+    /// The group's replicated clock (group time), in ms.
     pub(crate) time_ms: u64,
-    /// The group's mutation counter.
+    /// The group's mutation counter, from which written keys get their versions.
     pub(crate) version: u64,
     /// The checksum of the replicated state, if it was computed.
     pub(crate) digest: Option<u64>,
-    /// The slots that the replica believes its group owns.
+    /// The slots that the replica believes its group owns, among those of the keys that the simulator
+    /// watches.
     pub(crate) slots: SlotSet,
 }

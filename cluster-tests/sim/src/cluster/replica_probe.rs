@@ -17,7 +17,8 @@ use crate::cluster::replica::{Leadership, LogId, Members, Replica};
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 impl Process {
-    /// A replica's current state, without its new entries, slots and digest.
+    /// A replica's current state. `ReplicaObserver` fills in the fields that are costly or depend on
+    /// earlier observations: `closings`, `new_entries`, `before_new`, `slots` and `digest`.
     pub(crate) fn probe(&self, machine: &Machine, group: u32) -> Option<Replica> {
         let probe = self.node()?.probe(group, false)?;
         Some(Replica { log_failed: self.log().health().is_err(), ..replica(machine, probe) })
@@ -96,6 +97,7 @@ fn id(id: EntryId) -> LogId {
     LogId { by: Leadership { term: id.term, node: id.node }, index: id.index }
 }
 
+/// Returns the leadership that a vote is for, and whether a quorum has confirmed it.
 fn vote(vote: VoteProbe) -> (Leadership, bool) {
     (Leadership { term: vote.term, node: vote.node }, vote.committed)
 }

@@ -16,7 +16,8 @@ use crate::plan::Fault;
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Nemesis {
-    /// Requests a change to a random group through node `number`. The result is ignored.
+    /// Requests a leadership transfer, a snapshot or a membership change of a random group through node
+    /// `number`, as `fault` says. The result is ignored.
     pub(super) fn change(&mut self, fault: Fault, cluster: &mut Cluster, number: u64) {
         let group = self.random.random_range(0..=cluster.plan.groups);
         let all: Vec<u64> = cluster.machines.keys().copied().collect();
@@ -27,7 +28,7 @@ impl Nemesis {
             2 => GroupChange::RemoveVoter(other),
             _ => GroupChange::AddVoter(other),
         };
-        // The cluster manages the meta group's membership automatically.
+        // The cluster manages the membership of group 0, the meta group, automatically.
         let data_group = group.max(1);
         cluster.trace.event(format!("group {group}, node {other}, {change:?}"));
         let Some(machine) = cluster.machines.get(&number) else { return };
@@ -77,7 +78,8 @@ impl Nemesis {
         self.crash(cluster, &[number], true, 0);
     }
 
-    /// Permanently destroys a node's disks, at most once per run, and replaces it with a node under a new id.
+    /// Permanently destroys a node's disks, at most once per simulation, and replaces it with a node under
+    /// a new id.
     pub(super) fn replace(&mut self, cluster: &mut Cluster, number: u64) {
         // Losing a node before bootstrap has finished would leave the others waiting for it.
         let bootstrapped = cluster.leader_of(0).is_some();
@@ -86,6 +88,8 @@ impl Nemesis {
         }
         self.destroy(cluster, number);
         let new = cluster.machines.keys().copied().max().unwrap_or(0) + 1;
+
+        // With 0 as the expected cluster size, the node joins instead of bootstrapping.
         cluster.add(new, &self.dir.clone(), 0);
         self.schedule(cluster, 0, Undo::Start(new));
         let helpers: Vec<u64> = cluster.numbers(|machine| machine.is_up());

@@ -16,7 +16,8 @@ const SLOW_NS: (u64, u64) = (190 * MS, 350 * MS);
 
 impl Nemesis {
     /// Picks a majority of each of these voter sets, and heals its nodes and the links between them. All
-    /// other faults remain, and further links are cut, delayed or made narrow. Returns that majority.
+    /// other faults remain, and further links are cut, delayed or made narrow (they get very little
+    /// bandwidth, or drop large packets). Returns that majority.
     pub(crate) fn heal_only_a_majority(
         &mut self,
         cluster: &mut Cluster,
@@ -57,6 +58,8 @@ impl Nemesis {
         majority
     }
 
+    /// Sets the lasting conditions of all links. Those within the majority work, but may be as slow as the
+    /// product supports. The others get a random fault, or none.
     fn degrade_for_good(&mut self, cluster: &Cluster, all: &[u64], majority: &BTreeSet<u64>) {
         let mut good = cluster.plan.link;
         let one_way_max_ns = cluster.plan.round_trip_supported_ns() / 2;
@@ -65,8 +68,8 @@ impl Nemesis {
             good.jitter_ns = self.random.random_range(0..=one_way_max_ns - good.latency_ns);
         }
 
-        // In half of the runs, all links get the same fault. Independent faults rarely make all links of one
-        // node slow, or cut all of its incoming links.
+        // In half of the simulations, all links outside the majority get the same fault. Independent faults
+        // rarely make all links of one node slow, or cut all of its incoming links.
         let common = self.random.random_bool(0.5).then(|| self.lasting_fault(good));
 
         for (position, &one) in all.iter().enumerate() {
@@ -88,7 +91,8 @@ impl Nemesis {
         }
     }
 
-    /// Returns conditions for the two directions of a link. `None` keeps the current ones.
+    /// Returns conditions for the two directions of a link: first from the majority's end, if it has one,
+    /// then back. `None` keeps the current ones.
     fn lasting_fault(&mut self, good: Link) -> [Option<Link>; 2] {
         let cut = Link { cut: true, ..good };
         let firewall = Link { drops_connects: true, ..good };

@@ -1,8 +1,9 @@
 //! A scripted fault that makes a node retry writes that have already been applied.
 //!
 //! One node, the sender, first receives nothing, while the writes that it forwards are committed. Its
-//! connections are then reset, which discards the replies, and it stays isolated while the stored results of
-//! those writes move.
+//! connections are then reset, which discards the replies. A group stores the result of each forwarded
+//! write, so that it can recognise a retry. The sender stays isolated while those results move to a new
+//! leader, through a snapshot, or to another group.
 
 use quorate_primitives::slot::SLOTS;
 use rand::Rng;

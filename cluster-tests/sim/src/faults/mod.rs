@@ -33,12 +33,14 @@ const TEN_YEARS_MS: i64 = 315_360_000_000;
 /// Maximum free space left on a full disk, in bytes.
 const LEFT_ON_FULL_DISK: usize = 2 << 20;
 
-/// How to end a fault.
+/// How to end a fault. A single number is the id of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Undo {
     Start(u64),
     Resume(u64),
+    /// Restores the usual conditions of these links, each given as `(from, to)`.
     HealLinks(Vec<(u64, u64)>),
+    /// Lets clients reach the node again.
     Reach(u64),
     NoDrift(u64),
     FreeSpace(u64),
@@ -56,11 +58,15 @@ enum Undo {
 /// Injects faults according to a plan and a seed.
 pub(crate) struct Nemesis {
     random: StdRng,
+    /// When the next fault starts, in ns.
     next_ns: u64,
+    /// The scheduled ends of faults, by their time in ns and their `sequence` number.
     undo: BTreeMap<(u64, u64), Undo>,
     /// The ends of the faults that remain until [`Self::heal`].
     postponed: Vec<Undo>,
+    /// Counts the scheduled ends, so that those with the same time have different keys.
     sequence: u64,
+    /// The directory for the identity files of replacement nodes.
     dir: PathBuf,
     /// Machines that permanently lost their disks. They stay off.
     pub(crate) lost: Vec<u64>,
@@ -262,6 +268,8 @@ impl Nemesis {
         self.schedule(cluster, duration_ns, undo);
     }
 
+    /// Crashes these machines, and restarts each within `duration_ns`. A power loss becomes a kill if it
+    /// could lose writes that the plan requires to survive.
     fn crash(&mut self, cluster: &mut Cluster, numbers: &[u64], power_lost: bool, duration_ns: u64) {
         for &number in numbers {
             let power_lost = power_lost && cluster.may_lose_power(number);

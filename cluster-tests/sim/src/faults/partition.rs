@@ -11,6 +11,8 @@ use crate::world::clock::MS;
 use crate::world::net::{Link, NARROW_BYTES_PER_MS};
 
 impl Nemesis {
+    /// Injects a network fault for `duration_ns`. A fault that concerns one machine hits `number`, unless
+    /// it aims at a leader and there is one.
     pub(super) fn cut(&mut self, fault: Fault, cluster: &mut Cluster, number: u64, duration_ns: u64) {
         let mut all: Vec<u64> = cluster.machines.keys().copied().collect();
         all.shuffle(&mut self.random);

@@ -1,5 +1,8 @@
 //! Faults that consist of several precisely timed steps. Independent random faults would rarely produce
 //! these sequences by chance.
+//!
+//! They aim at group 1, the first data group. The plan's `timing_ms` is the heartbeat interval and the
+//! shortest and longest election timeout. The longest is also the lease period.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct ElectionSafety {
-    /// The process that led under each leadership.
+    /// The sequence number of the node's process that led each group under each leadership.
     leaders: BTreeMap<(u32, Leadership), u64>,
 }
 

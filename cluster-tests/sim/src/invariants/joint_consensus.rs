@@ -15,7 +15,7 @@ const VOTERS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(super) struct JointMembers {
-    /// The last configuration observed at each leader.
+    /// The last configuration observed at each leader, by group and leadership (term and node).
     last: BTreeMap<(u32, Leadership), Members>,
 }
 
@@ -45,6 +45,7 @@ fn quorums_intersect(old: &[BTreeSet<u64>], new: &[BTreeSet<u64>]) -> bool {
         old.iter().chain(new).flatten().copied().collect::<BTreeSet<_>>().into_iter().collect();
     assert!(all.len() <= VOTERS_MAX, "simulated clusters are small");
     // Two disjoint quorums exist if and only if some old quorum's complement is a new quorum.
+    // The bits of `chosen` select a subset of `all`.
     !(0..1_u32 << all.len()).any(|chosen| {
         let subset = |inside: bool| {
             let nodes = all.iter().enumerate().filter(move |(index, _)| (chosen >> index & 1 == 1) == inside);

@@ -9,7 +9,7 @@ use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct LeaderAppendOnly {
-    /// The last entry of each leadership's leader.
+    /// The last entry of each leader, by group and leadership (term and node).
     last: BTreeMap<(u32, Leadership), LogId>,
 }
 

@@ -1,5 +1,8 @@
 //! Leader completeness: "if a log entry is committed in a given term, then that entry will be present in the
 //! logs of the leaders for all higher-numbered terms" (Ongaro and Ousterhout 2014, figure 3).
+//!
+//! A leader is checked once, when it is first observed, and only for the length of its log. Other
+//! invariants compare the entries themselves. A *leadership* is a term and a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

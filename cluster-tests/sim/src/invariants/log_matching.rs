@@ -12,7 +12,7 @@ use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct LogMatching {
-    /// The predecessor of each entry.
+    /// The predecessor of each entry, by group and entry id.
     before: BTreeMap<(u32, LogId), LogId>,
 }
 

@@ -10,7 +10,7 @@ use super::{Invariant, InvariantResult, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct SameMembers {
-    /// The voters that each entry sets.
+    /// The voter sets of each membership entry, by group and entry id.
     set: BTreeMap<(u32, LogId), Vec<BTreeSet<u64>>>,
 }
 

@@ -60,7 +60,9 @@ impl Default for Invariants {
 }
 
 impl Invariants {
-    /// The invariants that still hold when committed entries are lost and their indexes reused.
+    /// The invariants that still hold when committed entries are lost and their indexes reused. That
+    /// happens when a majority loses power with `semi-sync` writes, which are acknowledged before they are
+    /// on disk.
     pub(crate) fn despite_losses() -> Self {
         let by_index = ["leader-completeness", "state-machine-safety", "time-and-versions"];
         Self(

@@ -1,4 +1,5 @@
-//! Inspects every replica after every tick, and checks the changed ones against the invariants.
+//! Inspects every replica after every tick (one simulated millisecond), and checks the changed ones against
+//! the invariants. It also records evictions and leader changes for the final checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,8 @@ const STRIDE: u64 = 64;
 /// The number of entry ids remembered per log.
 const IDS_MAX: usize = 4096;
 
-/// The key versions named by eviction entries in any log, whether or not the entries took effect.
+/// The key versions named by eviction entries in any log, whether or not the entries took effect. A
+/// `Position` identifies a key.
 #[derive(Debug, Default)]
 pub(crate) struct Evictions(BTreeSet<(Position, u64)>);
 
@@ -51,12 +53,13 @@ struct Tracked {
 #[derive(Default)]
 pub(crate) struct ReplicaObserver {
     invariants: Invariants,
+    /// The replicas, by node and group.
     known: BTreeMap<(u64, u32), Tracked>,
     /// The keys used to probe slot ownership.
     keys: Vec<Key>,
     /// The evictions in the log entries seen so far.
     pub(crate) evictions: Evictions,
-    /// The newest leadership of each data group.
+    /// The newest leadership (term and node) of each data group. Group 0, the meta group, is left out.
     leaderships: BTreeMap<u32, Leadership>,
     /// When a data group got a new leader, in ns.
     pub(crate) leader_changes: Vec<u64>,
@@ -65,6 +68,7 @@ pub(crate) struct ReplicaObserver {
 impl ReplicaObserver {
     /// Creates an observer with the invariants that apply to the plan. It probes the slots of `keys`.
     pub(crate) fn new(plan: &Plan, keys: Vec<Key>) -> Self {
+        // In this mode majorities lose power before they have synced, and so lose committed entries.
         let invariants = if plan.durability == DurabilityMode::Blackout {
             Invariants::despite_losses()
         } else {

@@ -14,6 +14,7 @@ const DIGESTS_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(super) struct SameState {
+    /// By group and applied entry: the first digest observed, and the node that had it.
     digests: BTreeMap<u32, BTreeMap<LogId, (u64, u64)>>,
 }
 

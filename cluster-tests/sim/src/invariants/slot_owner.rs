@@ -13,7 +13,7 @@ const META_GROUP: u32 = 0;
 
 #[derive(Default)]
 pub(super) struct SlotOwner {
-    /// Each group's slots at the newest applied index observed.
+    /// For each group, the newest applied index observed, and the group's slots at that index.
     owned: BTreeMap<u32, (u64, SlotSet)>,
     /// Whether `owned` has changed since the owners were last compared.
     has_changed: bool,

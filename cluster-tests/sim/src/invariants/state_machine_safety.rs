@@ -10,7 +10,7 @@ use super::{Invariant, InvariantResult, Leadership, LogId, Replica};
 
 #[derive(Default)]
 pub(super) struct StateMachineSafety {
-    /// The leadership that created the committed entry at each index.
+    /// The leadership (term and node) that created the committed entry, by group and index.
     chosen: BTreeMap<(u32, u64), Leadership>,
     /// The applied index of each replica instance, from its opening to its closing.
     applied: BTreeMap<ReplicaInstance, u64>,
@@ -20,7 +20,9 @@ pub(super) struct StateMachineSafety {
 struct ReplicaInstance {
     group: u32,
     node: u64,
+    /// The sequence number of the node's process.
     process: u64,
+    /// How often the replica has been closed. A reopened replica may start at a lower index.
     closings: u64,
 }
 

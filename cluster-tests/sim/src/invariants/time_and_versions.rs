@@ -14,7 +14,7 @@ use super::{Invariant, InvariantResult, Replica};
 
 #[derive(Default)]
 pub(super) struct TimeAndVersions {
-    /// The group time and version at each applied index observed.
+    /// The group time in ms and the version, by group and applied index.
     at: BTreeMap<(u32, u64), (u64, u64)>,
 }
 

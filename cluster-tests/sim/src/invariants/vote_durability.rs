@@ -9,7 +9,8 @@ use super::{Invariant, InvariantResult, Leadership, Replica};
 
 #[derive(Default)]
 pub(super) struct VoteDurability {
-    /// The newest vote each replica had on disk.
+    /// The newest vote each replica had on disk, by group and node. A vote is a term and a node, and
+    /// whether a quorum has confirmed it.
     stored: BTreeMap<(u32, u64), (Leadership, bool)>,
     /// The newest vote that was on disk when each process was first seen.
     at_start: BTreeMap<ReplicaProcess, Option<(Leadership, bool)>>,
@@ -28,6 +29,7 @@ impl Invariant for VoteDurability {
     }
 
     fn observe(&mut self, replica: &Replica) -> InvariantResult {
+        // A failed log reports no vote, which would look like a lost one.
         if replica.log_failed {
             return Ok(());
         }

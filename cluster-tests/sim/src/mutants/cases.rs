@@ -1,5 +1,6 @@
 //! The cases of the mutation test. For each mutant (a deliberately seeded bug), a case names a simulation
-//! profile, and the number of seeds within which the simulator must detect the bug.
+//! profile (a choice of faults and workloads), and the number of seeds within which the simulator must
+//! detect the bug.
 //!
 //! The limits are a few times the measured values, because another build derives different schedules from
 //! the same seeds.

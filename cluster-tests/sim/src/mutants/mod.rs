@@ -1,8 +1,9 @@
 //! Mutation testing: the simulator must catch each deliberately seeded bug (mutant) within a given number
 //! of seeds. This shows that simulations can fail, so that a passing one means something.
 //!
-//! The bugs are defined in `quorate_primitives::mutants`. As a control, the unmodified code runs for as
-//! many seeds and must show no violation.
+//! The bugs are defined in `quorate_primitives::mutants`. Each is searched for under a *profile*, a choice
+//! of faults and workloads. As a control, the unmodified code runs for as many seeds and must show no
+//! violation.
 
 mod cases;
 mod result_table;

@@ -12,7 +12,7 @@ pub struct Row {
     pub number: u8,
     /// The mutant's name.
     pub name: &'static str,
-    /// The name of the simulation profile.
+    /// The name of the simulation profile, which selects the faults and workloads. Its column is `plan`.
     pub profile: &'static str,
     /// The result of the seed search.
     pub search: SeedSearch,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// What caught a bug: the kind of violation, such as `StaleRead` or `ElectionSafety`.
+/// What caught a bug: the kind of violation, such as `history: StaleRead` or `election-safety`.
 pub type CaughtBy = String;
 
 /// The result of a seed search.
@@ -27,6 +27,8 @@ pub fn search_seeds(
     check: impl Fn(u64) -> Option<CaughtBy> + Sync,
 ) -> SeedSearch {
     let next = AtomicU64::new(0);
+
+    // Like `next`, this holds an offset from `first`, not a seed.
     let caught: Mutex<Option<(u64, CaughtBy)>> = Mutex::new(None);
     let search = || loop {
         let tried = next.fetch_add(1, Ordering::Relaxed);

@@ -41,6 +41,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let trace = if options.print { Trace::printing(Box::new(std::io::stdout())) } else { Trace::default() };
     let progress = trace.clone();
 
+    // Nothing is sent. The channel closes when the simulation thread ends, even by a panic.
     let (running, finished) = mpsc::sync_channel::<()>(0);
     let simulate = move || {
         let _running = running;

@@ -16,7 +16,9 @@ const BOOTSTRAP_TIMEOUT_NS: u64 = 30 * SECOND;
 /// How long clients may wait for their last responses, in simulated ns.
 const QUIET_WITHIN_NS: u64 = 10 * SECOND;
 
-/// Runs all phases. Returns the coverage of the failover check, or the first violation.
+/// Runs all phases, or after bootstrap only the plan's scenario, which is a performance measurement.
+/// Returns the first violation, or how many writes were covered by the check that a leader change causes no
+/// errors.
 pub(super) fn run_all(sim: &mut Simulation) -> Result<Coverage, Violation> {
     bootstrap(sim)?;
     if let Some(scenario) = sim.cluster.plan.scenario {

@@ -45,7 +45,8 @@ pub struct Summary {
     pub real_s: f64,
     /// The seeds that failed, including those recorded in the resume file.
     pub failed: Vec<u64>,
-    /// The writes that the check of the failover promise applied to.
+    /// How many writes were covered by the check that a leader change causes no errors while a majority
+    /// works.
     pub failover: Coverage,
 }
 
@@ -129,7 +130,8 @@ impl Sweep {
         Ok(())
     }
 
-    /// Seeds that are done, and which of them failed.
+    /// Seeds that are done, and which of them failed. Each line of the resume file has a seed, its trace
+    /// hash, and `ok` or the kind of violation.
     fn done(&self) -> anyhow::Result<(BTreeSet<u64>, Vec<u64>)> {
         let mut done = BTreeSet::new();
         let mut failed = Vec::new();

@@ -48,7 +48,9 @@ pub(crate) struct EvictionWorkload {
     random: StdRng,
     /// The largest key quota that the namespace can get, or 0 if the workload is disabled.
     keys_max: u64,
+    /// The longest pause between two requests, in ns.
     pause_ns: u64,
+    /// When the next request is due, in ns.
     next_ns: u64,
     next_change_ns: u64,
     last_writes: LastWrites,
@@ -158,6 +160,7 @@ impl Workload for EvictionWorkload {
     }
 }
 
+/// Replaces the settings of `NAMESPACE`, which the API names by its number.
 async fn change(node: &ClusterNode, settings: &NamespaceSettings) {
     let change = node.namespaces().change("7", |own| *own = settings.clone());
     // The result is irrelevant.
@@ -170,6 +173,7 @@ async fn read(node: &ClusterNode, keys: Vec<Key>) {
     node.read_many(keys.into_iter().map(read).collect(), Instant::now() + REQUEST_TIMEOUT).await;
 }
 
+/// Writes the keys. With an even TTL, which serves as a coin toss, it writes only those that are absent.
 async fn write(node: &ClusterNode, keys: Vec<Key>, ttl_ms: Option<u64>, last_writes: LastWrites) {
     let expiry = ttl_ms.map_or(Expiry::Default, Expiry::JitteredMs);
     let condition =
@@ -199,6 +203,7 @@ fn check_key(sim: &Simulation, key: &Key, version: u64, found: Option<u64>) -> R
 /// What is known of the last write to a key.
 #[derive(Debug, Clone, Copy, Default)]
 struct LastWrite {
+    /// The highest version that was acknowledged, or 0 if there is none.
     version: u64,
     expires: bool,
     /// The number of writes without a definite result, such as those to a process that crashed.

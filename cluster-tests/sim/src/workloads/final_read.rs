@@ -28,7 +28,8 @@ pub(super) fn read_metadata(
     read_keys(sim, number, keys, &ValuePart::Metadata)
 }
 
-/// Reads keys through one node.
+/// Reads keys through node `number`. If that node is down or stops meanwhile, each key gets a timeout
+/// error.
 pub(super) fn read_keys(
     sim: &mut Simulation,
     number: u64,

@@ -53,15 +53,19 @@ struct Namespace {
     name: &'static str,
     /// The database numbers that it gets in rotation. Without any, the cluster assigns one.
     databases: &'static [u16],
+    /// How often it has been deleted, which selects its next database number.
     deletions: usize,
     phase: Phase,
     /// The pending request for the change. There is only one at a time, so an earlier attempt cannot undo a
     /// later change.
     change: Option<oneshot::Receiver<StatusCode>>,
+    /// When its next request is due, in ns.
     next_ns: u64,
+    /// The last key that was written. Keys are numbers, and each is written only once.
     next_key: u64,
-    /// The keys that were acknowledged in this stable phase. `deleted` has those of the phase before.
+    /// The keys that were acknowledged in this stable phase.
     kept: Vec<u64>,
+    /// The keys that were acknowledged in the previous stable phase, before the last deletion.
     deleted: Vec<u64>,
     /// The keys that the final check has yet to find.
     unchecked: Vec<u64>,

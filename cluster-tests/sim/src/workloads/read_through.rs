@@ -4,7 +4,7 @@
 //!
 //! It checks that:
 //! - a read that starts after an invalidation never returns an older origin value;
-//! - the fencing tokens written to a log never decrease;
+//! - the fencing tokens that the workers append to one string value, the *log*, never decrease;
 //! - a counter counts each request at most once, and each acknowledged one exactly once, as long as
 //!   idempotency records are retained.
 
@@ -42,7 +42,7 @@ const FETCHED: [&str; 2] = ["a", "b"];
 const LOG_BYTES_MAX: u64 = 1 << 20;
 /// The request timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The TTL of a fill lease or lock. Some holders take longer.
+/// The TTL of a fill lease or lock, in ms. Some holders take longer.
 const LEASE_MS: u64 = 300;
 /// How many of the last requests may be sent again.
 const REPEATED_MAX: usize = 16;
@@ -179,8 +179,9 @@ impl Workload for OriginWorkload {
     }
 }
 
-/// Whether group time has advanced past the retention of idempotency records. That happens if a whole group
-/// was down and its next leader's wall clock was ahead.
+/// Whether a group's replicated clock has advanced past the retention of idempotency records, which are the
+/// stored results of requests. That happens if a whole group was down and its next leader's wall clock was
+/// ahead.
 fn idempotency_records_expired(cluster: &Cluster) -> bool {
     let times =
         || cluster.history.iter().filter_map(|operation| operation.time_ms).filter(|time_ms| *time_ms > 0);
@@ -198,7 +199,7 @@ fn read(name: &str) -> Read {
     Read { key: key(name), consistency, max_staleness: None, part }
 }
 
-/// Reads a key through the cache.
+/// Reads a key through the cache. If it gets the fill lease, fetching from the origin takes `duration`.
 async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Shared) {
     let name = FETCHED[index];
     let least = shared.lock().floors[index];
@@ -232,7 +233,8 @@ async fn fetch(node: &ClusterNode, index: usize, duration: Duration, shared: &Sh
     }
 }
 
-/// Updates the origin database and invalidates the cached key.
+/// Updates the origin database and invalidates the cached key: by a delete if `method` is 0, by tag if it
+/// is 1, and otherwise by prefix.
 async fn invalidate(node: &ClusterNode, index: usize, method: u32, shared: &Shared) {
     let name = FETCHED[index];
     let deadline = Instant::now() + REQUEST_TIMEOUT;

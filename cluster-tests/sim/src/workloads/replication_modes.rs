@@ -1,5 +1,6 @@
-//! Simulates `semi-sync` and `async` namespaces, which may lose their most recent acknowledged writes in a
-//! fault. A client measures which writes are lost, and the final check compares that with the documented
+//! Simulates `semi-sync` namespaces, which acknowledge writes before they are on disk, and `async` ones,
+//! which acknowledge them before they are committed. Both may lose their most recent acknowledged writes in
+//! a fault. A client measures which writes are lost, and the final check compares that with the documented
 //! limit.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,6 +43,8 @@ const WITHIN_NS: u64 = 30 * SECOND;
 
 /// Sets the namespaces' replication mode according to the plan.
 pub(crate) fn configure(sim: &mut Simulation) -> Result<(), Violation> {
+    // `SemiSync` changes namespace 0, which the ordinary clients use, because its faults must lose no write.
+    // In `Blackout`, majorities lose power.
     let (namespace, kind) = match sim.cluster.plan.durability {
         DurabilityMode::None => return Ok(()),
         DurabilityMode::SemiSync => (0, ReplicationMode::SemiSync),
@@ -69,6 +72,7 @@ pub(crate) fn configure(sim: &mut Simulation) -> Result<(), Violation> {
 pub(crate) struct LossWorkload {
     random: StdRng,
     node: Option<u64>,
+    /// When the next write is due, in ns. `u64::MAX` disables the client.
     next_ns: u64,
     /// The write in flight: its call time, which determines its key, and its reply channel.
     in_flight: Option<(u64, oneshot::Receiver<Reply>)>,
@@ -165,11 +169,13 @@ impl Workload for LossWorkload {
     }
 }
 
+/// Returns the key of the write at this time. The hash tag puts all these keys into one group.
 fn key(called_ns: u64) -> Key {
     Key::new(NAMESPACE, format!("{{risk}}{}", called_ns / MS).as_bytes())
         .expect("keys of a simulation are short")
 }
 
+/// Writes a key, and then reads it. The read may miss the key only if the write is lost for good.
 async fn write_and_read(node: ClusterNode, key: Key, sender: oneshot::Sender<Reply>, missed: MissedKeys) {
     let content = Content::Octets;
     let expiry = Expiry::Default;

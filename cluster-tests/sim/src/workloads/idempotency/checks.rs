@@ -26,7 +26,7 @@ use super::request::{Request, Write, is_refusal_of_copy};
 #[derive(Debug, Default)]
 pub(super) struct FinalState {
     entries: BTreeMap<Key, Entry>,
-    /// The latest time of any group, in ms.
+    /// The latest time that the replicated clock of any group showed in a read, in ms.
     latest_ms: u64,
 }
 
@@ -35,13 +35,16 @@ pub(super) struct FinalState {
 enum Effect {
     /// The command leaves no lasting trace, or another one may have overwritten it.
     Hidden,
+    /// The command was not applied.
     Absent,
+    /// The command was applied exactly once.
     Once {
         /// The length of the value after the command, in bytes.
         len: u64,
         /// The version that the command gave its key, unless a later one has changed it.
         version: Option<u64>,
     },
+    /// The command was applied more than once.
     Repeated,
 }
 
@@ -60,6 +63,7 @@ impl FinalState {
             version: (len == entry.value.len()).then_some(entry.version),
         };
 
+        // Each increment has a counter of its own, and each append or set has a unique text.
         match (command, entry) {
             (Command::Incr(_) | Command::Append(_), None) => Effect::Absent,
             (Command::Incr(_), Some(counter)) if counter.value == "1" => ending_at(counter, 1),
@@ -89,8 +93,9 @@ impl FinalState {
 /// Checks all requests. Returns a description of the first violation.
 pub(super) fn check(requests: &[Arc<Request>], state: &FinalState) -> Result<(), String> {
     // A group that resumes from an outage with a wall clock that is ahead loses its idempotency records
-    // early. If a request does not state until when it is valid, the group then cannot distinguish its
-    // retry from a new request. That is a documented limitation, so such requests are skipped.
+    // (the stored results) early. If a request does not state until when it is valid, the group then cannot
+    // distinguish its retry from a new request. That is a documented limitation, so such requests are
+    // skipped.
     let mut earliest_ms = state.latest_ms;
     for write in requests.iter().flat_map(|request| &request.writes) {
         earliest_ms = write.results.lock().stored.iter().fold(earliest_ms, |ms, ok| ms.min(ok.time_ms));

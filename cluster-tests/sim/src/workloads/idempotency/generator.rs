@@ -5,6 +5,8 @@
 //! append adds a unique mark to a *log*, a string that requests share, which shows their order. *Flags* are
 //! keys that are set if they are absent and are deleted again, so that a condition that has failed for one
 //! copy holds for a later one.
+//! A *fenced* request carries the fencing token of the workload's lock, and must be refused once that token
+//! is stale.
 
 use std::sync::{Arc, OnceLock};
 
@@ -22,9 +24,11 @@ use rand::seq::SliceRandom;
 use super::request::{Kind, Request, Write};
 use crate::client::request::key;
 
-/// The shortest validity of a request that states until when it is valid, in ms.
+/// A request may state until when it is valid, and copies that arrive later are refused. This is the
+/// shortest such validity, in ms.
 const VALIDITY_MS_MIN: u64 = 100;
-/// The longest validity, in ms. It is short, so that most idempotency records expire while the faults last.
+/// The longest validity, in ms. It is short, so that most idempotency records (the stored results of
+/// requests) expire while the faults last.
 pub(super) const VALIDITY_MS_MAX: u64 = 2000;
 /// The TTL of the lock, in ms. It is so short that many writes with its fencing token arrive after it has
 /// expired.

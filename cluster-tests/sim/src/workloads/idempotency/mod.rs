@@ -36,7 +36,7 @@ const REQUEST_INTERVAL_NS_MAX: u64 = 80 * MS;
 /// The most copies of one request.
 const COPIES_MAX: u64 = 5;
 /// Some copies stall between their acceptance and their proposal. This is how long such a stall may last
-/// beyond the request's validity, in ms.
+/// beyond the time for which the request is valid, in ms.
 const STALL_MARGIN_MS_MAX: u64 = 1000;
 /// The longest time from the end of one pause of a coordinator until the next may be planned, in ns.
 const PAUSE_INTERVAL_NS_MAX: u64 = 3 * SECOND;
@@ -86,8 +86,8 @@ impl IdempotencyWorkload {
         let request = generator::request(&mut self.random, &self.requests);
         let validity_ns = request.validity_ms.unwrap_or(VALIDITY_MS_MAX) * MS;
 
-        // Copies of a request race with the original, find its idempotency record, or arrive when that record
-        // is about to expire or is gone.
+        // Copies of a request race with the original, find its idempotency record (its stored result), or
+        // arrive when that record is about to expire or is gone.
         self.delayed.entry(now_ns).or_default().push(request.number);
         for _ in 1..self.random.random_range(2..=COPIES_MAX) {
             let delay_ns_max = [10 * MS, validity_ns, 2 * validity_ns][self.random.random_range(0..3)];
@@ -184,8 +184,9 @@ impl IdempotencyWorkload {
     /// Checks that a node executes a new request in the slot of the key `name`. The request is valid until
     /// shortly after the node's cluster time, which is the replicated clock of the meta group.
     fn check_accepts(&mut self, sim: &mut Simulation, node: u64, name: &str) -> Result<(), Violation> {
-        // A node whose boot clock has jumped overestimates the cluster time. The groups remember the times
-        // that its requests have stated, and refuse earlier ones (`docs/reference/limitations.md`).
+        // A node whose boot clock has jumped in a suspend overestimates the cluster time. The groups
+        // remember the times that its requests have stated, and refuse earlier ones
+        // (`docs/reference/limitations.md`).
         let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS + sim.cluster.suspended_ns;
 
         loop {

@@ -1,5 +1,7 @@
 //! A request of the idempotency workload. Several *copies* of it, which have the same idempotency key, are
 //! sent to different nodes. This file sends a copy, and collects the results that the copies have got.
+//! The cluster stores the first result of a write in an *idempotency record*, from which later copies get
+//! it.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -36,8 +38,9 @@ pub(super) struct Request {
     pub(super) kind: Kind,
     /// The writes. Only a batch has more than one.
     pub(super) writes: Vec<Write>,
+    /// The lock and fencing token under which the request writes, if any.
     pub(super) fence: Option<Fence>,
-    /// How long the request is valid, in ms, or `None` if it does not state that.
+    /// How long the request is valid, in ms, or `None` if it does not state that. Later copies are refused.
     pub(super) validity_ms: Option<u64>,
     /// The end of the validity that all copies state, in ms. The first node that runs a copy computes it
     /// from its cluster time, which is the replicated clock of the meta group.

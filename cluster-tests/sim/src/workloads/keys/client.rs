@@ -59,11 +59,13 @@ struct Waiting {
 /// One client.
 pub(crate) struct Client {
     id: u64,
-    /// The logical process. After an operation with unknown outcome, the client continues as a new one.
+    /// The logical process, as in Jepsen. After an operation with unknown outcome, the client continues as
+    /// a new one.
     process: u64,
     random: StdRng,
     state: State,
     generator: OperationGenerator,
+    /// The longest pause after a successful operation, in ns.
     pause_ns: u64,
     /// Whether the client always uses the same node.
     pinned: bool,
@@ -110,6 +112,7 @@ impl Client {
     }
 
     fn record(&mut self, waiting: Waiting, results: Vec<OperationResult>) -> Vec<Operation> {
+        // The history's process id also changes when the node restarts.
         let process = self.process * operation_generator::PROCESSES_STEP + waiting.starts;
         if results.iter().any(|one| one.outcome == Outcome::Unknown) {
             self.process += operation_generator::PROCESSES_STEP;
@@ -187,7 +190,8 @@ impl Client {
 /// The prefix of the error from [`expired_value_error`].
 pub(crate) const EXPIRED_VALUE_RETURNED: &str = "value returned at or past its expiry time";
 
-/// Checks that a read does not return a value whose expiry time is at or before the reported group time.
+/// Checks that a read does not return a value whose expiry time is at or before the reported group time,
+/// which is the group's replicated clock.
 fn expired_value_error(one: &OperationResult) -> Option<String> {
     let expiry_time = one.expiry_time?;
     let time_ms = one.time_ms?;

@@ -1,4 +1,6 @@
-//! The main workload: clients read and write a few single keys, and record a history.
+//! The main workload: clients read and write a few single keys, and record a history. Each request is also
+//! recorded in `cluster.failover`, for the check that a leader change causes no errors while a majority
+//! works.
 
 pub(crate) mod client;
 pub(crate) mod operation_generator;
@@ -80,6 +82,7 @@ impl KeyWorkload {
         let nodes: Vec<(u64, u64)> = cluster.machines.values().map(|m| (m.number, m.starts)).collect();
         for client in &mut self.clients {
             if let Some(request) = client.call(cluster.next_stamp(), &nodes) {
+                // Use up the timestamp that the call has taken, so that the next event gets a later one.
                 cluster.stamp();
                 self.requests.push(request);
             }

@@ -16,7 +16,7 @@ pub(crate) const PROCESSES_STEP: u64 = 1000;
 const BATCH_MAX: usize = 4;
 /// Probe keys per group, enough to make it almost certain that every group gets one.
 const PROBES_PER_GROUP: u32 = 4;
-/// The key prefix of each kind.
+/// The key prefix of each kind. A `lease` key is a register with a TTL, and unrelated to a leader's lease.
 const KINDS: [&str; 5] = ["register", "counter", "list", "lease", hash_field::PREFIX];
 /// The number of fields of each hash. With so few, hashes often expire as a whole.
 const FIELDS: u64 = 2;
@@ -24,10 +24,13 @@ const FIELDS: u64 = 2;
 /// The operation generator of one client.
 pub(crate) struct OperationGenerator {
     client: u64,
+    /// The number of keys of each kind.
     keys: u64,
+    /// The longest TTL, in ms.
     ttl_ms: u64,
     /// The consistency of the reads of a client that only reads.
     only_reads: Option<Consistency>,
+    /// The number of values generated so far, which makes each value unique.
     written: u64,
     /// The last key observed, with a condition that holds until the key changes.
     last_seen: Option<(String, Expect)>,
@@ -158,7 +161,8 @@ pub(crate) fn all(plan: &Plan) -> Vec<String> {
     names
 }
 
-/// Dedicated probe keys, enough that every group owns some under any slot table.
+/// Keys with which the checks probe the groups. There are so many that each group almost certainly owns
+/// one.
 pub(crate) fn for_each_group(groups: u32) -> Vec<String> {
     (0..groups * PROBES_PER_GROUP).map(|number| format!("probe-{number}")).collect()
 }

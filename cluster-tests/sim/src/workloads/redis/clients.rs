@@ -120,6 +120,8 @@ pub(super) async fn work(
     for pause_ms in generator.pauses_ms() {
         sleep(Duration::from_millis(pause_ms)).await;
         let commands = generator.pipeline();
+
+        // A fifth of the pipelines arrive in two parts.
         let replies = session.call(&commands, generator.random.random_range(0..500).min(100)).await?;
         for (command, reply) in commands.iter().zip(&replies) {
             match (command, reply) {
@@ -142,7 +144,8 @@ pub(super) async fn read_all(server: Server, shared: Shared, round: usize) -> Op
     Some(elements(&replies[0]).to_vec()).filter(|values| values.len() == KEYS)
 }
 
-/// Takes a backup, and adds it to the history of every round that is in use.
+/// Takes a backup, and adds it to the history of every round that is in use. It counts as a read of all
+/// keys, which checks that it is a consistent snapshot.
 pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> Option<()> {
     sleep(delay).await;
     let (called, rounds) = {
@@ -176,7 +179,7 @@ pub(super) async fn back_up(server: Server, shared: Shared, delay: Duration) -> 
 }
 
 /// Writes large keys that cause evictions. Those without a TTL cannot be evicted, so that some writes are
-/// refused.
+/// refused. After an error, it deletes all these keys to free space.
 pub(super) async fn fill_cache(server: Server, mut random: StdRng) -> Option<()> {
     let mut connection = Connection::open(&server).await?;
     let value = "x".repeat(FILLER_BYTES);

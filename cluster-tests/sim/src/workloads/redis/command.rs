@@ -38,14 +38,15 @@ pub(super) enum Command {
     MSetNx(Vec<KeyId>, String),
     Append(KeyId, String),
     Del(Vec<KeyId>),
-    /// Stores a value with the round's tag.
+    /// Stores a value with the round's tag: a label by which keys are invalidated together, not a hash tag.
     SetTagged(KeyId, String),
     /// Invalidates the round's tag. An invalidation is not atomic across groups, so the history contains this
     /// command once for each key.
     Invalidate(KeyId),
     /// Caches the absence of a key.
     Absent(KeyId),
-    /// Reads a key, or acquires its fill lease.
+    /// Reads a key or, if it is missing, acquires its fill lease: the exclusive right to fetch and store
+    /// it.
     Lease(KeyId),
     /// Stores a value with the round's tag under a fill lease.
     Fill {
@@ -60,7 +61,7 @@ pub(super) enum Command {
         to: KeyId,
         blocks: bool,
     },
-    /// `LMPOP`, or `BLPOP` if it blocks.
+    /// `LMPOP`, or `BLPOP` if it blocks. Like a blocking `Move`, it waits for at most 0.04 s.
     Pop {
         keys: Vec<KeyId>,
         blocks: bool,
@@ -154,8 +155,8 @@ pub(super) fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// Returns the request for a script. It declares its keys, because a simulated script has no thread on which
-/// it could wait for another one.
+/// Returns the request for a script. It declares all its keys, which are the arguments that end in a hash
+/// tag, because a simulated script has no thread on which it could wait for an undeclared key.
 fn eval(calls: &[Command], is_read_only: bool, round: usize) -> Vec<String> {
     let mut keys = Vec::new();
     let mut lua = Vec::new();

@@ -30,9 +30,13 @@ const PREFIX: &str = "string:";
 /// How a copy is kept up to date.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
+    /// By the invalidation messages of `CLIENT TRACKING` for the keys that it has read.
     Tracking,
+    /// By those of `CLIENT TRACKING` with `BCAST`, for all keys.
     Broadcast,
+    /// By the Rust client's near cache, a cache in the application's process that follows the change feed.
     NearCache,
+    /// By applying the change feed, a resumable HTTP stream of the changes to keys.
     ChangeFeed,
 }
 
@@ -69,8 +73,9 @@ impl LocalCopy {
         Self { kind, contents: Arc::default() }
     }
 
-    /// Describes how the copy differs from the `stored` values of a test round. A cache must have loaded all
-    /// of them.
+    /// Describes how the copy differs from the `stored` values of a test round. A cache must have loaded
+    /// all of them, whereas a key that the change feed has never mentioned counts as absent. The copies
+    /// over HTTP have only the strings.
     pub(super) fn difference(&self, round: usize, stored: &[Value]) -> Option<String> {
         let contents = self.contents.lock();
         let keys = if matches!(self.kind, Kind::Tracking | Kind::Broadcast) { 0..KEYS } else { STRINGS };
@@ -88,6 +93,8 @@ impl LocalCopy {
         None
     }
 
+    /// Keeps the copy up to date until its connection ends. A cache starts empty, because it may have
+    /// missed invalidations, whereas the change feed resumes at its cursor.
     pub(super) async fn maintain(self, server: Server, shared: Shared, random: StdRng) -> Option<()> {
         if self.kind != Kind::ChangeFeed {
             self.contents.lock().values.clear();
@@ -149,6 +156,7 @@ impl LocalCopy {
         keys.filter(|&(round, key)| !contents.values.contains_key(&key_name(round, key))).collect()
     }
 
+    /// Applies an invalidation message. Its second part lists the keys, or is null for all keys.
     fn invalidate(&self, push: &Value) {
         let Value::Push(parts) = push else { panic!("{push} is a reply without a request") };
         let values = &mut self.contents.lock().values;

@@ -17,7 +17,8 @@ pub(super) enum Mix {
     Transactions,
     /// Writes of single strings, one after another.
     Sequences,
-    /// Fill leases, cached absences, tags and deletes.
+    /// Fill leases (exclusive rights to fetch a missing key), cached absences, tags (labels by which keys
+    /// are invalidated together) and deletes.
     Caching,
     /// A few elements that move between lists.
     Queues,
@@ -62,9 +63,11 @@ pub(super) struct Generator {
     mix: Mix,
     /// The unique prefix of this connection's values.
     name: String,
+    /// The number of values generated so far.
     values: u32,
-    /// The fill leases that the connection has been granted and has not used yet.
+    /// The fill leases that the connection has been granted and has not used yet, as keys and tokens.
     pub(super) leases: Vec<(KeyId, i64)>,
+    /// Whether the last pipeline sent `WATCH`, so that the next one must be a transaction.
     is_watching: bool,
     /// The list to which the connection has last added an element.
     last_list: Option<KeyId>,

@@ -18,7 +18,7 @@ use crate::outcome::Violation;
 /// The number of states after which the search is aborted. An aborted search counts as a violation, so that
 /// no round goes unchecked.
 const STATES_MAX: usize = 2_000_000;
-/// The codes of the errors that faults may cause.
+/// The codes of the errors that faults may cause. After `UNKNOWN` the command may have taken effect.
 const FAULT_ERRORS: [&str; 6] = ["LOADING", "TRYAGAIN", "CLUSTERDOWN", "BUSY", "UNKNOWN", "OOM"];
 
 /// A command with its reply. The times are positions in the order of all calls and replies.
@@ -79,7 +79,9 @@ impl History {
             || self.rules.has_faults && !is_nested && FAULT_ERRORS.iter().any(|code| error.starts_with(code))
     }
 
-    /// Returns the calls that may have taken effect, as sequences that must each keep their order.
+    /// Returns the calls that may have taken effect, as sequences that must each keep their order. An
+    /// invalidation is not atomic across keys, so it becomes one call for each key. A call that failed but
+    /// may have taken effect gets a sequence of its own, because it may do so at any later time.
     fn sequences(&self) -> Vec<Vec<Call>> {
         let mut sequences = Vec::new();
         for calls in &self.connections {

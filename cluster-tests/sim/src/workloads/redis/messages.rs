@@ -1,4 +1,5 @@
-//! The subscriber of the Redis workloads, and the check of what it receives.
+//! The Pub/Sub subscriber of the Redis workloads, and the check of what it receives. It compares the
+//! received messages with the `PUBLISH` commands in the clients' histories.
 
 use quorate_checker::pubsub::{self, Anomaly, Published, Subscription};
 use quorate_test_resp::Value;
@@ -11,6 +12,7 @@ use crate::cluster::redis_server::Server;
 
 /// Records the messages of the channel until the connection ends.
 pub(super) async fn subscribe(server: Server, shared: Shared) -> Option<()> {
+    // There is one subscriber at a time, so the previous connection has ended.
     if let Some(previous) = shared.lock().subscriptions.last_mut() {
         previous.is_disconnected = true;
     }
@@ -32,7 +34,7 @@ pub(super) async fn subscribe(server: Server, shared: Shared) -> Option<()> {
 }
 
 /// Describes a message that was invented, repeated, reordered or missed. A crash may lose messages with its
-/// node.
+/// node, so missed ones are allowed if any node `has_crashed`.
 pub(super) fn anomaly(state: &Records, has_crashed: bool) -> Option<String> {
     let mut published = Vec::new();
     let mut publishers = 0..;

@@ -2,9 +2,10 @@
 //!
 //! They work in *rounds*. In a round, a few connections send a few pipelines each, on six keys that no
 //! other round uses. That keeps the [search for a valid order](history) small. It also gives every round a
-//! last write, so that no later write can hide an application's stale [copy](copies) of a key. The first
-//! rounds have no faults, so no command may fail, and each is checked at its end. The later ones run while
-//! faults are injected, and are checked after healing.
+//! last write, so that no later write can hide an application's stale [copy](copies) of a key. Backups are
+//! taken meanwhile, to check that each shows a state that the keys had at one moment. The first rounds have
+//! no faults, so a command may fail only for lack of memory, if the plan limits it. Each of them is checked
+//! at its end. The later ones run while faults are injected, and are checked after healing.
 
 mod clients;
 mod command;
@@ -59,7 +60,8 @@ struct Records {
     rounds: Vec<History>,
     /// The number of rounds that have been checked.
     checked: usize,
-    /// The rounds whose keys the caches load.
+    /// The rounds whose keys the applications load into their copies, and against which backups are
+    /// checked.
     active: Range<usize>,
     subscriptions: Vec<Subscription>,
     last_stamp: u64,
@@ -148,7 +150,7 @@ impl RedisWorkload {
             workload.set_quota(sim, Some(QUOTA_BYTES))?;
         }
 
-        // A round without clients ends when the caches have connected and loaded its keys.
+        // A round without clients ends when the applications have connected and copied its keys.
         workload.shared.lock().add_round(Rules::default());
         workload.check(sim)?;
 
@@ -330,6 +332,8 @@ impl RedisWorkload {
         }
     }
 
+    /// Returns the violation to report if a copy or the subscriber does not catch up with the `stored`
+    /// values and the published messages.
     fn lag(&self, cluster: &Cluster, rounds: Range<usize>, stored: &[Vec<Value>]) -> Option<Violation> {
         for (round, stored) in rounds.zip(stored) {
             if let Some(detail) = self.copies.iter().find_map(|(copy, _)| copy.difference(round, stored)) {

@@ -3,6 +3,9 @@
 //! describes them. It shares no code with the product.
 //!
 //! The model has the keys of one test *round*: a few pipelines on keys that no other round uses.
+//!
+//! It has no clock, so a key with a TTL may disappear at any point. A *tag* is a label by which keys are
+//! invalidated together, and each round has one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,18 +21,21 @@ pub(super) struct Rules {
     pub(super) has_faults: bool,
     /// Commands may be refused for lack of memory, and whatever has a TTL may be evicted.
     pub(super) is_full: bool,
-    /// Group time may jump, which ends even long TTLs.
+    /// The groups' replicated clocks may jump, which ends even long TTLs.
     pub(super) has_clock_jumps: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 enum Lease {
+    /// No client holds a fill lease, and no absence is cached.
     #[default]
     Free,
+    /// The absence of the key is cached, so no lease is granted.
     Absent,
     /// The token is `None` if its reply was lost.
     Granted {
         token: Option<i64>,
+        /// Whether the tag was invalidated after the grant, in which case the fill is refused.
         is_tag_invalidated: bool,
     },
 }
@@ -212,6 +218,8 @@ impl Store {
     }
 }
 
+/// Executes `CACHE.GET` with `FILL`. The reply is the value, followed by the token of a new lease, by 0 if
+/// there is nothing to fetch, or by null if the lease is already taken.
 fn lease(entry: &mut Entry, token: Option<i64>) -> Value {
     let state = match entry.lease {
         Lease::Free if entry.string.is_none() => {

@@ -30,6 +30,7 @@ type Lists = BTreeMap<Key, Vec<u64>>;
 /// The backups of one simulation.
 #[derive(Default)]
 pub(super) struct Backups {
+    /// The number of backups started so far, which selects the next machine.
     started: usize,
     next_ns: u64,
     /// Each complete backup, with the time at which it was requested, in ns.

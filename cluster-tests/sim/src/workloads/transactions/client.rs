@@ -66,14 +66,18 @@ pub(super) struct TxnClient {
     /// Chooses which requests are pipelines.
     pipelining: StdRng,
     pipeline_percent: u32,
+    /// Whether the client sends delegated transactions (see `RECOVERY_DELAY_MS_MAX`).
     may_delegate: bool,
-    /// The chunk size in bytes, if this client uses the lists of large elements.
+    /// The size of the chunks in which nodes send large values, in bytes, if this client uses the lists of
+    /// large elements.
     chunk_bytes: Option<usize>,
     lists: ListNames,
     pending: Option<Pending>,
     /// When the client issues its next request, in ns.
     idle_until_ns: u64,
+    /// The longest pause after a successful request, in ns.
     pause_ns: u64,
+    /// The number of elements generated so far.
     appended: u64,
     /// The lists in the last response, if it was a read.
     seen: Vec<SeenList>,

@@ -19,6 +19,7 @@ use crate::outcome::Violation;
 use crate::simulation::Simulation;
 use crate::world::clock::{MS, SECOND};
 
+/// The number of clients that repeat a transaction on the same keys until the read has ended.
 const WRITERS: usize = 6;
 /// The time in which the writers' first attempts collide, and their queues form, in ns.
 const WARM_UP_NS: u64 = 40 * MS;
@@ -29,7 +30,7 @@ pub(crate) fn check_contention(sim: &mut Simulation) -> Result<(), Violation> {
         return Ok(());
     }
     contend(sim, false)?;
-    // Transactions without conditions are merged into one commit round, but those with conditions are
+    // Transactions without conditions are merged and committed together, but those with conditions are
     // committed separately, so they compete for the locks.
     contend(sim, true)
 }

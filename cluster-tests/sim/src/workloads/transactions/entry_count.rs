@@ -17,10 +17,12 @@ use crate::outcome::Violation;
 use crate::simulation::Simulation;
 use crate::world::clock::SECOND;
 
+/// The number of commits over which the entries are counted.
 const COMMITS: u64 = 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that a commit writes at most one log entry per group, plus one. Must run before the first fault.
+/// Checks that on average a commit writes at most one log entry per group, plus one. Must run before the
+/// first fault.
 pub(crate) fn check_entry_count(sim: &mut Simulation) -> Result<(), Violation> {
     if !sim.cluster.plan.checks_commits {
         return Ok(());

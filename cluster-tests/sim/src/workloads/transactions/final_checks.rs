@@ -17,15 +17,15 @@ use crate::outcome::Violation;
 use crate::simulation::Simulation;
 use crate::world::clock::{MS, SECOND};
 
-/// How long a list may stay locked while its group and the deciding group have leaders, in simulated ns. The
-/// product promises about a second, but an attempt that finds the list locked may take up to
-/// [`ATTEMPT_TIMEOUT`].
+/// How long a list may stay locked while its group and the group that decides its transaction have leaders,
+/// in simulated ns. The product promises about a second, but an attempt that finds the list locked may take
+/// up to [`ATTEMPT_TIMEOUT`].
 const UNLOCK_TIMEOUT_NS: u64 = 10 * SECOND;
 /// How long an abandoned value may stay staged, in simulated ns.
 const STAGED_TIMEOUT_NS: u64 = STAGED_VALUE_TTL_MS * MS + 30 * SECOND;
 /// The timeout of one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The client of these transactions.
+/// The client id of these transactions in the history. No other client has it.
 const CLIENT: u64 = 10 * FIRST_CLIENT;
 /// The base of this client's elements, above those of all other clients. The call time is added to it.
 const FIRST_ELEMENT: u64 = 1_000_000_000_000;

@@ -155,7 +155,8 @@ async fn read_list(
     Ok(items.iter().map(element).collect())
 }
 
-/// Encodes an element. Its words differ, so that chunks in the wrong order change the text.
+/// Encodes an element. Its words differ, so that chunks in the wrong order change the text. A word is a
+/// space and seven hex digits: the top 28 bits of a hash.
 fn text(element: u64, words: usize) -> String {
     let word = |position: usize| format!(" {:07x}", mix(mix(element) ^ position as u64) >> 36);
     let padding: String = (0..words).map(word).collect();

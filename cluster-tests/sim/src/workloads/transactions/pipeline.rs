@@ -1,4 +1,6 @@
-//! Executes a pipeline of list commands as the standalone port does, and classifies each result.
+//! Executes a pipeline of list commands as the Redis server does on its standalone (non-cluster) port, and
+//! classifies each result. A pipeline of only single reads takes the read path. In any other, the reads are
+//! sent as commands among the writes.
 
 use quorate_api::error::Result;
 use quorate_checker::history::{Consistency, Input, Outcome};

@@ -1,4 +1,6 @@
-//! Translates list transactions into calls of the node's API, and classifies the results.
+//! Translates list transactions into calls of the node's API, and classifies each result as a success, a
+//! certain failure or unknown. A list is a string of comma-separated numbers. The history records each
+//! append or read of a list as a `MicroOp`.
 
 use std::time::Duration;
 
@@ -196,6 +198,8 @@ async fn commit(
     to_response(watched, operations, &replies_of(written)?)
 }
 
+/// Commits the operations, and concurrently acts as their sender, which queries the outcome after `delay`.
+/// Only the sender's view is recorded. A query that finds no commit *fences* it: it can no longer happen.
 async fn delegated(
     node: &ClusterNode,
     operations: &[ListOperation],
@@ -218,6 +222,8 @@ async fn delegated(
     }
 }
 
+/// Commits the operations, but replaces each read with a copy (`BITOP OR` of one key) and a read of that
+/// copy.
 async fn copied(node: &ClusterNode, operations: &[ListOperation], deadline: Instant) -> TxnResult {
     let mut copies = Vec::new();
     let mut commands = Vec::new();
@@ -314,7 +320,8 @@ pub(super) fn elements(entry: Option<&Entry>) -> Vec<u64> {
     entry.map_or_else(Vec::new, |entry| parsed(&String::from_utf8_lossy(&entry.value)))
 }
 
-/// Parses a list. A malformed element becomes `u64::MAX`, which the checker reports as a phantom.
+/// Parses a list. A malformed element becomes `u64::MAX`, which the checker reports as an element that no
+/// client appended.
 fn parsed(list: &str) -> Vec<u64> {
     list.split_terminator(',').map(|element| element.parse().unwrap_or(u64::MAX)).collect()
 }

@@ -16,6 +16,7 @@ use crate::world::clock::MS;
 
 /// How long a load is measured, in ns. That is about ten commit rounds.
 const MEASURE_NS: u64 = 80 * MS;
+/// The size of a keyspace that is so large that requests seldom have a key in common.
 const RARE_KEYS: u64 = 1_000_000;
 const KEYS_PER_REQUEST: usize = 10;
 const MANY_CLIENTS: u64 = 768;
@@ -30,6 +31,7 @@ const SLOW_SYNC_NS: u64 = 80 * MS;
 struct Cost {
     requests: u64,
     per_second: u64,
+    /// The number of entries appended to the logs of the data groups.
     entries: u64,
     prepares: Prepares,
 }
@@ -59,6 +61,8 @@ fn warm_up(bench: &mut Bench) -> Result {
     Ok(())
 }
 
+/// Requires that with a small keyspace, less than 2% of the prepares (the first phase of a cross-group
+/// commit) abort, and a request needs at most twice as many log entries as with a large keyspace.
 pub(super) fn popular_keys(bench: &mut Bench) -> Result {
     warm_up(bench)?;
     let writes: [(&str, Commands); 3] =
@@ -79,6 +83,7 @@ pub(super) fn popular_keys(bench: &mut Bench) -> Result {
     Ok(())
 }
 
+/// Requires that `MANY_CLIENTS` get at least half the throughput of the usual number.
 pub(super) fn many_clients(bench: &mut Bench) -> Result {
     warm_up(bench)?;
     // Few keys per request keep the simulation cheap.
@@ -92,6 +97,8 @@ pub(super) fn many_clients(bench: &mut Bench) -> Result {
     Ok(())
 }
 
+/// Requires that one client whose writes a quota refuses at most doubles the prepares per request of the
+/// others. That client uses database 7, whose namespace is named by its number.
 pub(super) fn full_namespace(bench: &mut Bench) -> Result {
     let quota = bench.spawn(1, |server| async move {
         server.node.namespaces().change("7", |own| own.keys_max = Some(12)).await?;
@@ -139,6 +146,7 @@ fn precheck_slow_rounds(bench: &mut Bench, refused: Vec<String>) -> Result {
     bench.finish("slow rounds after a refusal", load, Duration::from_nanos(5 * SLOW_SYNC_NS)).map(drop)
 }
 
+/// Requires that a single cross-group write takes at most three round trips, at any node.
 pub(super) fn round_trips(bench: &mut Bench) -> Result {
     warm_up(bench)?;
     for node in bench.nodes() {
@@ -150,6 +158,8 @@ pub(super) fn round_trips(bench: &mut Bench) -> Result {
     Ok(())
 }
 
+/// Requires that other requests, a backup and a slot migration are not starved by commit rounds that keep
+/// locking the same keys.
 pub(super) fn fair_rounds(bench: &mut Bench) -> Result {
     let hot = &bench.key_per_group("hot")[..3];
     let write = mset(hot);

@@ -38,6 +38,7 @@ pub(super) enum Pace {
 /// A request that has received its replies.
 #[derive(Debug)]
 pub(super) struct Completed {
+    /// When the client should have sent the request, in ns.
     pub(super) due_ns: u64,
     /// Measured from `due_ns`, so it includes the client's backlog.
     pub(super) latency_ns: u64,

@@ -15,7 +15,8 @@ use crate::world::clock::{MS, SECOND};
 /// The time that busy clients need until they fill consecutive commit rounds, in ns.
 const WARM_UP_NS: u64 = 60 * MS;
 
-/// Waits until a commit round has sent its prepares. The seed decides how far they have come.
+/// Waits until a commit round has sent its prepares, the first phase of its commit. The seed decides how
+/// far they have come.
 fn await_round_in_flight(bench: &mut Bench) -> Result {
     bench.sim.pass(WARM_UP_NS)?;
     let before = Prepares::of(&bench.sim.cluster).committed;
@@ -31,6 +32,8 @@ fn read_counters(bench: &mut Bench, node: u64, counters: &[String]) -> Result<Ve
     Ok(read.values().map(|value| value.bulk_text()?.parse().ok()).collect())
 }
 
+/// Crashes the coordinator during a commit round, and requires that every increment succeeds and is applied
+/// exactly once.
 pub(super) fn coordinator_crash(bench: &mut Bench) -> Result {
     let coordinator = bench.coordinator()?;
     // Start no clients at the coordinator. A client crashes with its node, after which the check would not
@@ -132,7 +135,8 @@ struct Outage {
     groups: Vec<GroupId>,
 }
 
-/// Returns the smallest outage that spares the coordinator and the quorum of the meta group.
+/// Returns the smallest outage that spares the coordinator and the quorum of the meta group, which stores
+/// the cluster metadata. `kills_leader` says whether an affected group loses its leader or keeps it.
 fn choose_outage(bench: &mut Bench, kills_leader: bool) -> Result<Outage> {
     let coordinator = bench.coordinator()?;
     let mut nodes = bench.nodes();
@@ -157,6 +161,8 @@ fn choose_outage(bench: &mut Bench, kills_leader: bool) -> Result<Outage> {
     smallest.ok_or_else(|| Violation::new("coordinator", format!("no outage fits: {}", cluster.describe())))
 }
 
+/// Takes the quorum from some groups during a commit round. Requires that requests for the other groups
+/// still succeed, and that transactions over all groups stay atomic.
 pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
     let kills_leader = bench.sim.cluster.seed.0.is_multiple_of(2);
     let outage = choose_outage(bench, kills_leader)?;
@@ -245,6 +251,7 @@ pub(super) fn lost_quorum(bench: &mut Bench) -> Result {
 /// still serve its clients.
 pub(super) fn stalled_disk(bench: &mut Bench) -> Result {
     const STALL_NS: u64 = 15 * SECOND;
+    /// The time after which the node has certainly stepped down as leader, in ns.
     const STEPPED_DOWN_NS: u64 = 8 * SECOND;
     let node = bench.sim.cluster.leader_of(1).expect("a ready cluster has leaders");
     let counters = bench.key_per_group("counter");

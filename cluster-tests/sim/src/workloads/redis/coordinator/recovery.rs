@@ -20,8 +20,11 @@ use crate::world::clock::{MS, SECOND};
 const INTERVAL_NS: u64 = 200 * MS;
 /// A request is on time if it has its replies this long after it was due, in ns.
 const ON_TIME_NS: u64 = 60 * MS;
+/// How long the clients may take to be on time again after a disturbance, in ns.
 const RECOVERY_MAX_NS: u64 = 5 * SECOND;
+/// The key that every pipeline writes.
 const HOT_KEY: &str = "hot";
+/// How long a single slow script holds the hot key.
 const SLOW_SCRIPT: Duration = Duration::from_millis(500);
 /// The duration of each script in a series. It exceeds the initial lock timeout of a commit round.
 const SERIES_SCRIPT: Duration = Duration::from_millis(300);
@@ -118,6 +121,8 @@ fn series_of_scripts(bench: &mut Bench) -> Result {
     bench.finish("other keys beside a series of scripts", bystanders, REQUEST_TIMEOUT).map(drop)
 }
 
+/// Changes the coordinator, and then pauses it. The coordinator is the leader of the meta group, which
+/// stores the cluster metadata.
 pub(super) fn coordinator_change(bench: &mut Bench) -> Result {
     let pipelines = start_hot_pipelines(bench);
     await_offered_rate(bench, &pipelines, "the start")?;
