@@ -1,4 +1,8 @@
-"""The options and fixtures of all Python suites."""
+"""The options and fixtures of all Python suites.
+
+A testbed is a temporary directory with the processes that use it, all of which end with the test or module. The marker
+`on_disk` keeps that directory out of memory.
+"""
 
 import os
 import shutil

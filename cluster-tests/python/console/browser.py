@@ -33,6 +33,7 @@ FLAGS = [
     "--remote-debugging-pipe",
     "about:blank",
 ]
+# For each key that a test presses: its Windows virtual key code, and the text that it types.
 KEYS = {"Enter": (13, "\r"), "Escape": (27, ""), "Tab": (9, ""), " ": (32, " "), "ArrowDown": (40, "")}
 
 
@@ -42,6 +43,8 @@ class Browser:
     def __init__(self, binary=None):
         binary = binary or shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
         self.profile = tempfile.TemporaryDirectory(ignore_cleanup_errors=True)
+        # Requests go from `self.to` to the browser's end `down`, and its messages from its end `up` to
+        # `self.of`.
         down, self.to = os.pipe()
         self.of, up = os.pipe()
 
@@ -60,6 +63,8 @@ class Browser:
         )
         os.close(down)
         os.close(up)
+        # The latest request id, the bytes of an incomplete message, the responses by id, and the pages by
+        # session.
         self.last, self.buffer, self.responses, self.pages = 0, b"", {}, {}
 
     def __enter__(self):
@@ -87,7 +92,7 @@ class Browser:
         return response["result"]
 
     def read(self, seconds):
-        """Processes the messages that arrive within `seconds`."""
+        """Waits up to `seconds` for data from the browser, and processes the messages that it completes."""
         if seconds <= 0:
             raise TimeoutError("the browser did not respond in time")
         if not select.select([self.of], [], [], seconds)[0]:
@@ -175,6 +180,7 @@ class Page:
             "key": key,
             "code": "Space" if key == " " else key,
             "windowsVirtualKeyCode": code,
+            # 8 is the protocol's bit for Shift.
             "modifiers": 8 if shift else 0,
         }
         self.request("Input.dispatchKeyEvent", type="keyDown", **common, **({"text": text} if text else {}))

@@ -53,6 +53,7 @@ def browser():
 
 @pytest.fixture(scope="module")
 def cluster(module_testbed, options):
+    # Pictures get a harmless zone name. Tests get the hostile one, so that every view must escape it.
     zone = "a" if options.screenshots or options.gallery else HOSTILE_ZONE
     return Cluster(module_testbed, groups=3, flags=["--slow-log", "1ms", "--zone", zone]).start()
 

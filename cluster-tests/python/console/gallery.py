@@ -13,7 +13,7 @@ from support.processes import wait_until
 # Name: width, height of the window, height on the contact sheet, and columns of the sheet.
 SCREENS = {"desktop": (1280, 800, 800, 3), "phone": (390, 844, 1300, 6)}
 SHEET_WIDTH = 2400
-# The charts need a few periods of ten seconds.
+# How long to generate traffic. The charts have one point for every ten seconds, and need a few points.
 TRAFFIC_SECONDS = 25
 # What to press in a view, and the text that shows that it has loaded.
 BUTTONS = {"hot-keys": "Find big keys"}
@@ -58,6 +58,8 @@ def populate(node, backups):
     ends_at = time.monotonic() + TRAFFIC_SECONDS
     while time.monotonic() < ends_at:
         for number in range(1, 12):
+            # Low numbers are read much more often, so that there are hot keys. Key 420 does not exist, and
+            # is a miss.
             node.request("GET", f"/v1/kv/default/user:{420 // number**2}")
         redis("INCR", "visits:today")
         time.sleep(0.1)

@@ -22,10 +22,14 @@ assertEqual([0, 0.0001, 0.5, 1].map(format.percent), ['0 %', '< 0.1 %', '50.0 %'
 assertEqual([0.00025, 0.0015, 2].map(format.latency), ['250 µs', '1.50 ms', '2 s'], 'latency');
 
 const { Recorder, quantile } = await module('samples');
+// The arguments are the counts of a histogram's buckets, their upper bounds, and the quantile. The last
+// bucket has no bound.
 assertEqual([0.25, 0.5, 0.75, 1].map((part) => Number(quantile([50, 50, 0], [0.1, 0.2], part).toFixed(3))), [0.05, 0.1, 0.15, 0.2], 'quantile');
 assertEqual(quantile([0, 0, 0], [0.1, 0.2], 0.5), null, 'quantile of nothing');
 assertEqual(quantile([0, 4], [0.1], 0.5), 0.1, 'quantile past the last bound');
 const recorder = new Recorder();
+// A period holds a node's counters for ten seconds. 30 requests in a period are therefore shown as 3 per
+// second.
 const period = (http, hits, reads) => ({ at_ms: 10_000, http, hits, reads, latency: [http, 0], resp: 0, failed: 0, keys: 1, memory_bytes: 2 });
 recorder.read({ period_ms: 10_000, latency_bounds_us: [1000], periods: [period(30, 30, 40), period(0, 0, 0)] });
 const shown = (name) => recorder.of(name).points.map(({ value }) => value);
@@ -54,11 +58,14 @@ const { transferText } = await module('transfers');
 assertEqual(transferText({ phase: 'log', done_bytes: 1024, total_bytes: 4096, bytes_per_second: 1024, remaining_seconds: 3, write_limit: 512 }),
   'Sending the log: 1 KiB of 4 KiB at 1 KiB/s, about 3 s left. Writes are slowed to 512 B/s', 'a transfer');
 
+// The map of slots has rows of 256. A run is the rectangle that a range of slots covers in one row.
 const { runs } = await module('slots');
 assertEqual(runs({ first: 250, last: 770, group: 3 }).map(({ x, y, width }) => [x, y, width]),
   [[250, 0, 6], [0, 1, 256], [0, 2, 256], [0, 3, 3]], 'runs of slots');
 const { path: line, roundUp, roundUpBytes } = await module('chart');
 assertEqual([0, 0.3, 1, 1.5, 21].map(roundUp), [1, 0.5, 1, 2, 50], 'axes');
 assertEqual([roundUpBytes(1500), roundUpBytes(3 * 2 ** 20)], [2048, 5 * 2 ** 20], 'axes of bytes');
+// The arguments are the points, the current time, the top of the y axis and the time span. Each M begins a
+// new piece of the line.
 assertEqual(line([{ atMs: 0, value: 1 }, { atMs: 1000, value: null }, { atMs: 2000, value: 2 }, { atMs: 60_000, value: 2 }], 60_000, 2, 60_000)
   .match(/M/g).length, 3, 'gaps are not drawn over');

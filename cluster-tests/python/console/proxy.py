@@ -1,4 +1,5 @@
 """A reverse proxy that simulates authentication: without the bearer token, every path except the console returns 401.
+If no token is configured, it passes every request on.
 
 With `files`, the console is served from a directory, so that it can be developed without rebuilding the server:
 

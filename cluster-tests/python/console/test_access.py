@@ -38,6 +38,7 @@ def audit(axe, page, where, options):
     assert not nameless, f"{where}: without a name: {nameless}"
     isolated = page.world()  # axe does what the page's policy forbids.
     if not page.run("Boolean(window.axe)", isolated):
+        # ";0" makes the script's result a number, so that the browser does not try to return axe itself.
         page.run(axe + ";0", isolated)
     found = page.run(
         f"axe.run(document, {json.dumps(options)}).then(({{ violations }}) => JSON.stringify(violations.map("
@@ -94,6 +95,7 @@ def test_keyboard_navigation(console):
     page.press("Enter")
     page.wait("document.activeElement.id === 'h-groups'", "the heading to have the focus")
     console.nodes[0].make_leader(1)
+    # cells[1] is the column Leader.
     user.wait_for_row("Groups", "1", lambda cells: cells[1] == "node 1", "led by node 1")
     user.tab_to("Group 1")
     page.press("Enter")

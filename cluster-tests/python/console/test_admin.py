@@ -20,6 +20,7 @@ def test_hot_and_big_keys(console):
 
     wait_until("the hot key is listed", listed)
     user.click("Find big keys")
+    # The columns are Key, Namespace, Type, Group, Elements and Size.
     user.wait_for_row(
         "Big keys", "large", lambda cells: cells[1:3] == ["default", "string"] and "iB" in cells[5], "large"
     )
@@ -32,6 +33,7 @@ def test_slow_log(console):
     assert console.nodes[1].request("POST", "/v1/redis", ["EVAL", script, "1", "sluggish"])[0] == 200
     page, user = console.open(view="slow-log")
     user.fill("Filter by command, key or client", "SLUGGISH")
+    # cells[3:5] are the columns Key and Node. The empty name selects the first row.
     user.wait_for_row("Slow log", "", lambda cells: cells[3:5] == ["sluggish", "2"], "the script on node 2")
     user.fill("Filter by command, key or client", "no such command")
     user.wait_for_text("No slow operations.")

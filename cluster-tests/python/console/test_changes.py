@@ -1,4 +1,8 @@
-"""Checks cluster changes made in the web console: each shows its plan and its progress."""
+"""Checks cluster changes made in the web console: each shows its plan and its progress.
+
+`cells` are the texts of a table row. In the table "Groups", 1 is Leader, 3 Voters and the last Placement, which says
+whether the rebalancer or an operator chooses the voters. In "Operations", 1 is Target and 2 State.
+"""
 
 
 def test_voter_leaves_and_returns(console):
@@ -66,6 +70,8 @@ def test_slots_move(console):
     def owner():
         return console.nodes[0].request("GET", "/v1/cluster")[1]["slots"][0]["group"]
 
+    # Move the slots to the next of the three groups and back. Both values are computed before the first
+    # move.
     for group in (owner() % 3 + 1, owner()):
         user.navigate(f"groups/{group}")
         user.click("Move slots here…")

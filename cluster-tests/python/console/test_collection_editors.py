@@ -4,6 +4,7 @@ import base64
 
 from console.test_keys import HOSTILE, scan
 
+# The first cell of each row in the editor, such as a field's name or an entry's ID.
 CELLS = "[...document.querySelectorAll('dialog tbody th')].map((cell) => cell.textContent)"
 
 
@@ -61,7 +62,7 @@ def test_hash_editor(console):
 
 
 def test_binary_elements(console):
-    """The field that is not UTF-8 has a twin whose name is the text that a lossy decoder would produce."""
+    """The field that is not UTF-8 must not be confused with one whose name is what a lossy decoder makes of it."""
     redis(console, "HSET", "binary", b"\xff\x00", bytes(range(256)), "\ufffd\x00", "twin")
     page, user = open_key(console, "binary")
     user.click("\\xff\\x00")
@@ -162,6 +163,7 @@ def test_new_collection_in_another_database(console):
     user.fill("Value", "first")
     user.fill("Expires after", "900")
     user.click("Create")
+    # cells[1:3] are the columns Type and Size, and cells[5] is "Expires in".
     user.wait_for_row(
         "Keys", "made", lambda cells: cells[1:3] == ["list", "1 element"] and cells[5] != "never", "created"
     )

@@ -21,9 +21,11 @@ def test_command_line(console):
     expect("SELECT 2", "OK")
     expect("NOSUCH", "(error) ERR unknown command")
     expect("INCRBY cli 9223372036854775807", "(integer) 9223372036854775807")
+    # The reply stays pending while a dialog asks for confirmation.
     expect("FLUSHDB", "…")
     user.click("Cancel")
     user.wait_for_text("(cancelled)")
+    # The two DELs that return 1 remove the counter from database 2, and then the list from the default one.
     expect("DEL cli", "(integer) 1")
     user.fill("Namespace", "99999")
     expect("DEL cli", "(error) ")

@@ -1,4 +1,8 @@
-"""Checks the console during node failures and restarts, and with authentication required, all without reloading the page."""
+"""Checks the console during node failures and restarts, and with authentication required, all without reloading the page.
+
+`cells` are the texts of a table row. In the table "Nodes", 1 is State, 2 Address, 4 "Leads groups" and 5 Roles. In
+"Groups", 1 is Leader. The text "3/3" shows that the page has loaded and that all nodes are up.
+"""
 
 import time
 
@@ -6,6 +10,7 @@ from console import proxy
 from support.cluster import Cluster
 from support.processes import wait_until
 
+# A reload would remove this variable from the page.
 MARK = "window.marked = true"
 TOKEN = "qrt_test_secret"
 
@@ -68,6 +73,8 @@ def test_outage_is_attributed_to_the_cluster_and_lost_slots_are_marked(console, 
     # Each group has one voter, so the loss of a node takes some slots with it, and leaves the others.
     cluster = Cluster(testbed, groups=3, name="outage", flags=["--replication-factor", 1]).start()
     first = cluster.node(1)
+    # A data group whose voter is not node 1, which serves the page. Group 0 is the meta group, and has no
+    # slots.
     lost = next(group for group in first.api("GET", "/v1/cluster")["groups"] if group["id"] and group["voters"] != [1])
     port = proxy.start(first.http, files=proxy.SOURCE).server_port if options.source else first.http
     page, user = console.open(f"http://127.0.0.1:{port}/console", view="slots")
@@ -104,6 +111,7 @@ def test_events_are_shown_in_a_new_tab(console):
 def test_history_with_a_node_down(console):
     first, _, victim = console.nodes
 
+    # The history behind the charts consists of periods, each with the cluster's statistics for ten seconds.
     def periods():
         return first.request("GET", "/v1/cluster/history")[1]["periods"]
 

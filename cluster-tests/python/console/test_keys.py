@@ -1,4 +1,8 @@
-"""Checks creating, viewing, editing and deleting keys in every format, including keys that attempt script injection."""
+"""Checks creating, viewing, editing and deleting keys in every format, including keys that attempt script injection.
+
+`cells` are the texts of a table row. In the table "Keys", 1 is Type, 2 Size, 3 Value, 4 Tags, 5 "Expires in" and 6
+Version. In "Namespaces", 1 is the number of the Redis database, 2 Keys and 5 Eviction.
+"""
 
 import base64
 

@@ -4,6 +4,7 @@
 def test_node_leaves(console):
     page, user = console.open()
     console.nodes[2].make_leader(3)
+    # cells[4] is the column "Leads groups".
     user.wait_for_row("Nodes", "3", lambda cells: "3" in cells[4].split(", "), "leading group 3")
     user.click("Remove node 3 from the cluster…")
     user.wait_for_text("Node 3 is removed from the meta group (0), group 1, group 2 and group 3, one after the other.")
@@ -18,4 +19,5 @@ def test_node_leaves(console):
     )
     assert user.row("Nodes", "3") is None
     user.navigate("operations")
+    # cells[1] is the column Target, and cells[2] is State.
     user.wait_for_row("Operations", "remove-node", lambda cells: cells[1] == "node 3" and "done" in cells[2], "done")

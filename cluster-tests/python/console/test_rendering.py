@@ -1,4 +1,9 @@
-"""Checks how the web console renders a healthy cluster in every view, theme and window size."""
+"""Checks how the web console renders a healthy cluster in every view, theme and window size.
+
+`cells` are the texts of a table row. In the table "Nodes", 1 is State, 2 Address, 4 "Leads groups" and 5 Roles. In
+"Groups", 1 is Leader, 2 Term, 3 Voters and 8 Health. In "Replicas", 2 is Health. The cluster has three nodes, three
+data groups, and group 0 for its metadata.
+"""
 
 import pathlib
 import time
@@ -84,6 +89,8 @@ def test_charts(console):
     def drawn():
         node.request("GET", "/v1/kv/default/charted")
         readings = page.run("[...document.querySelectorAll('.chart output')].map((node) => node.textContent)")
+        # The charts 0, 2, 3 and 4 are Operations, Hit rate, Errors and Keys. A dash means that there is no
+        # value.
         return readings[0] != "0/s" and "–" not in (readings[0], readings[2], readings[3], readings[4])
 
     # The page needs two samples, a few seconds apart, to compute a rate.
@@ -142,6 +149,7 @@ def screenshots(console):
     ]
     began = time.monotonic()
     while (passed := time.monotonic() - began) < SCREENSHOT_SECONDS:
+        # Bursts of writes, and reads of a varying share of missing keys, give the charts some shape.
         if int(passed) % 15 < 5:
             node.request("POST", "/v1/batch", {"operations": operations})
         for number in range(20):

@@ -2,7 +2,7 @@
 
 import json
 
-# Finds a button or link by its text in the topmost dialog, or in the visible view.
+# Finds a button or link by its text in the topmost dialog or, without one, in the visible part of the page.
 FIND = """(words => {
   const dialogs = document.querySelectorAll('dialog[open]');
   const places = dialogs.length ? [[...dialogs].at(-1)] : [document.body];

@@ -42,7 +42,10 @@ class Client:
 
     @contextlib.contextmanager
     def writing(self, *targets, may_fail=False, pause_max=5):
-        """Writes during the block. No acknowledged write may be lost, and no write may fail unless `may_fail`."""
+        """Writes during the block. No acknowledged write may be lost, and no write may fail unless `may_fail`.
+
+        `pause_max` limits the seconds between two acknowledged writes, unless it is None.
+        """
         command = [*self.prefix, "python3", f"{DIRECTORY}/load.py", *self.credentials, *targets]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as load:
             assert load.stdout.readline() == "started\n"

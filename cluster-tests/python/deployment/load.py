@@ -73,6 +73,7 @@ def connect(target, options):
 
 
 def write(client, started, stop):
+    # A pause is the time since the last acknowledged write, in seconds.
     written, errors, longest_pause = [], [], 0
     last = time.monotonic()
     # The last write follows the fault, so that a lasting outage counts as a pause or an error.

@@ -15,6 +15,7 @@ from support.processes import run, wait_until
 CHART = ROOT / "deploy/helm/quorate"
 KIND_VALUES = ROOT / "deploy/helm/values/kind.yaml"
 WAIT_SECONDS = 240
+# The group that stores the cluster's metadata and no keys.
 META_GROUP = 0
 KEYS = [f"key:{number}" for number in range(200)]
 
@@ -92,6 +93,7 @@ class Release:
         self.kubectl("create", "-f", "-", input=json.dumps(manifest))
 
     def writing(self, **limits):
+        # 7270 is the port of the Redis protocol, and 7070 that of HTTP.
         targets = [f"redis://quorate.{self.domain}:7270", f"sentinel://quorate-sentinel.{self.domain}:26379"]
         return self.client.writing(*targets, f"http://quorate.{self.domain}:7070", **limits)
 

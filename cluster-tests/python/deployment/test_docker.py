@@ -11,7 +11,9 @@ from support import ROOT
 from support.prerequisites import require
 from support.processes import run, wait_until
 
+# The HTTP port of each node on the host. Their Redis ports are 7270 to 7272, in the same order.
 NODES = {"node-1": 7070, "node-2": 7071, "node-3": 7072}
+# The limit of open files in deploy/compose.yml.
 DOCUMENTED_FILES_MAX = 65536
 
 
@@ -77,6 +79,7 @@ def test_compose_serves_the_tour_of_the_readme(compose, host):
     assert request(7072, "DELETE", "kv/default/user:42")["deleted"]
 
     leader = request(7070, "GET", "cluster/groups/1/voters")["leader"]
+    # The port of the next node after the leader.
     other = 7070 + leader % 3
     compose("kill", f"node-{leader}")
     assert compose.greeting(port=other) == "hello"
@@ -98,6 +101,7 @@ def test_compose_lets_prometheus_scrape_the_nodes(compose, host):
 
 def test_compose_fails_over_for_sentinel_clients_on_the_host(compose, host):
     address = compose("exec", "node-1", "redis-cli", "-p", 7270, "sentinel", "get-master-addr-by-name", "quorate")
+    # The number of the master's node follows from its port. `other` is the port of the next node.
     master = int(address.split()[1]) - 7269
     other = 7270 + master % 3
     # Only the request that is in flight to the killed node can fail.
@@ -118,6 +122,7 @@ def test_compose_requires_tokens_with_the_second_file(compose):
     token, file = secrets.token_hex(24), compose.directory / "root-token"
     file.touch(0o600)
     file.write_text(token)
+    # The nodes run as user 65532.
     docker("run", "--rm", "-v", f"{file}:/root-token", compose.image, "chown", 65532, "/root-token")
     compose.up("-f", compose.directory / "compose.auth.yml")
     assert "NOAUTH" in compose("exec", "node-1", "redis-cli", "-p", 7270, "get", "greeting")
@@ -158,6 +163,7 @@ def container(options):
     docker("volume", "rm", container.name, status=None)
 
 
+# Consent is QUORATE_ALLOW_INSECURE, which lets HTTP listen beyond loopback without TLS and tokens.
 def test_single_node_serves_http_with_consent(container, host):
     settings = ["-e", "QUORATE_HTTP=0.0.0.0:7070", "-e", "QUORATE_ALLOW_INSECURE=yes"]
     container.start("-p", "127.0.0.1::7070", *settings)

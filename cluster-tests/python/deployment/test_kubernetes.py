@@ -1,4 +1,11 @@
-"""Follows docs/operations/kubernetes.md on the cluster that `kubectl` uses. It needs five machines and a default storage class."""
+"""Follows docs/operations/kubernetes.md on the cluster that `kubectl` uses. It needs five machines and a default storage class.
+
+In the names of chart values, `__` stands for a dot. `status=1` expects Helm to refuse. `members()` waits until the
+cluster has settled, and returns the node ids in the order of the pods. Three values of the chart recur: `bootstrap`
+lets pods with empty volumes form a new cluster, `maintenance` stops all nodes but keeps their pods for a repair, and
+`forceRevision` overrides a refusal for the one Helm revision that it names. To drain a node is to move its data to the
+others before it is removed.
+"""
 
 import json
 import re
@@ -42,11 +49,13 @@ def release(documented):
 
 @pytest.fixture
 def empty(testbed, options):
+    """A new namespace in which nothing is installed yet."""
     require("kubectl", "helm")
     return Release(testbed, options)
 
 
 def new_template():
+    """Values that change only the pod template, so that an upgrade restarts every pod."""
     return {"podAnnotations__rolled": secrets.token_hex(4)}
 
 

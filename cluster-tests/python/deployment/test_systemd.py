@@ -14,7 +14,7 @@ from support.processes import run, wait_until
 PACKAGE = "/tmp/quorate-test.deb"
 BACKUPS = "/mnt/quorate-test-backups"
 DROP_IN = "/etc/systemd/system/quorate.service.d"
-# From a range that is reserved for documentation.
+# An address that a host gets only after the service was started. Its range is reserved for documentation.
 LATE_ADDRESS = "192.0.2.107"
 INSTALL = f"DEBIAN_FRONTEND=noninteractive apt-get install -qqy --reinstall {PACKAGE}"
 RESET = f"""
@@ -25,6 +25,7 @@ RESET = f"""
 
 
 class Host:
+    """A machine from --hosts, given as IP=COMMAND. Calling it runs a shell script there as root."""
     def __init__(self, specification):
         self.address, _, shell = specification.partition("=")
         self.prefix = shlex.split(shell)
@@ -33,6 +34,7 @@ class Host:
         return run(*self.prefix, "bash", "-es", input=script, status=status, timeout=120).stdout.strip()
 
     def unit(self, name):
+        """Returns a property of the systemd unit."""
         return self(f"systemctl show -P {name} quorate")
 
     def configure_unit(self, line):
@@ -101,6 +103,7 @@ def test_unit_keeps_trying_until_its_address_appears(hosts):
     try:
         host.configure_unit(f"Environment=QUORATE_HTTP={LATE_ADDRESS}:7070 QUORATE_ALLOW_INSECURE=yes")
         host("systemctl start quorate", status=1)
+        # The unit restarts after 2 s.
         wait_until("40 s of attempts have failed", lambda: int(host.unit("NRestarts")) >= 20, 120, interval=1)
         host(f"ip address add {LATE_ADDRESS}/32 dev lo")
         wait_until("the node runs", lambda: host.unit("SubState") == "running", 15)
@@ -119,6 +122,8 @@ def cluster(hosts):
         files = {name: hosts[0](f"cat /etc/quorate/issued/{source}") for name, source in issued.items()}
         for name, text in (files | {"root-token": token}).items():
             host(f"install -m 0640 -g quorate <(echo '{text}') /etc/quorate/{name}")
+        # Adapt the packaged configuration: set the host's address, enable the commented settings, and set
+        # id and seeds.
         edits = f's/127.0.0.1/{host.address}/; s/^#([a-z])/\\1/; s/^id = 1/id = {id}/; s/^seeds.*/seeds = "{seeds}"/'
         host(f"sed -i -E '{edits}' /etc/quorate/quorate.toml; systemctl enable --now quorate")
     wait_until("the cluster has formed", lambda: all(host.is_ready() for host in hosts))
@@ -150,6 +155,7 @@ def test_restart_blocks_while_the_peers_reject_the_node(cluster):
         host(
             "cd /etc/quorate; for type in pem key; do cp -p node.$type $type.good; cat other/node-1.$type >node.$type; done"
         )
+        # 124 is the status of `timeout` when the command has not ended in time.
         host("cd /etc/quorate; cat other/ca.pem >ca.pem; timeout 10 systemctl restart quorate", status=124)
         assert host.unit("ActiveState") == "activating"
     finally:

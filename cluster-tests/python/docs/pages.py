@@ -5,8 +5,12 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote
 
 INTERPRETERS = {"sh": "bash -e", "bash": "bash -e", "python": "python3", "js": "node"}
+# Comments that are steps of their own. All other comments hold options for the code block that follows
+# them.
 STANDALONE = ("setup", "cluster", "packages", "check background")
+# The options without an argument.
 FLAGS = ("fails", "eventually", "background", "run", "numbers vary", "ids vary", "order varies")
+# Matches a fenced code block (indentation, fence, language, body) or a comment `<!-- example: … -->`.
 TOKEN = re.compile(r"^( *)(`{3,})(\w*)[^\n]*\n(.*?)^ *\2 *$|<!-- example:(.*?)-->", re.M | re.S)
 
 
@@ -42,6 +46,7 @@ def steps(text):
             elif argument and (name in ("file", "needs", "skip") or name == "timeout" and argument.isdigit()):
                 options[name] = argument
             elif "skip" in options:
+                # The reason for skipping contained a comma.
                 options["skip"] += ", " + option
             else:
                 yield Step(line, "error", f"unknown option {option!r}")
@@ -51,6 +56,8 @@ def steps(text):
 
 def commands(step):
     """Splits a console block into (line, command, expected output)."""
+    # `continued` is set after a trailing backslash, and `delimiter` is the word that ends an open
+    # here-document.
     found, continued, delimiter = [], False, None
     for number, line in enumerate(step.text.splitlines(), step.line + 1):
         if delimiter:
@@ -73,6 +80,7 @@ def commands(step):
 
 
 def matches(expected, actual, options):
+    """Compares output. `...` matches any text within a line or, on its own, any number of lines."""
     def lines(text):
         if "ids vary" in options:
             text = re.sub(r"(?=[\w-]*\d)[\w-]{8,}", "0", text)

@@ -2,6 +2,8 @@
 
 test_docs.py starts this as process 1 of new network, process and mount namespaces. The examples can therefore use fixed
 ports, and their processes end with the page. pages.py parses the page.
+
+README.md in this directory describes the kinds of steps and their options.
 """
 
 import json
@@ -16,6 +18,7 @@ from pathlib import Path
 
 import pages
 
+# In seconds: the default limit for one command, and the interval of polling.
 TIMEOUT = 60
 POLL = 0.02
 # redis-cli formats replies for people only on a terminal. Pipes and substitutions still get raw replies.
@@ -70,6 +73,8 @@ def report(command, problem, expected, actual):
 
 class Page:
     def __init__(self, directory, environment):
+        # `started` counts the commands, and names their files. `background` has the background commands
+        # whose output is not checked yet.
         self.directory, self.started, self.background = directory, 0, []
         self.result = {"examples": 0, "skipped": [], "failures": []}
         self.shell = subprocess.Popen(

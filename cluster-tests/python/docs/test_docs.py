@@ -62,6 +62,8 @@ def results(request, options, environment):
 
 
 def test_seeded_mistakes_are_caught(environment):
+    # This page has deliberate mistakes, and the word CAUGHT marks each line for which a failure must be
+    # reported.
     page = HERE / "fixture.md"
     expected = [number for number, line in enumerate(page.read_text().splitlines(), 1) if "CAUGHT" in line]
     failures = [*execute(page, server_binary(), environment)["failures"], *pages.broken_links(page)]

@@ -11,10 +11,12 @@ from drill.drills import Fault, drill
 from drill.nodes import SMALL_DISK
 from support.processes import wait_until
 
+# The size of a value, and the number of values that the memory drill writes between two checks.
 VALUE_BYTES, AT_A_TIME = 64 << 10, 20
 # The fraction of memory to fill: above the alert threshold, but below where writes are rejected.
 FILLED = 0.85
-# Free space that the ballast file leaves: less than the disk reserve, but enough for the log's share of it.
+# Free space that the ballast file leaves. It is less than the disk reserve, below which a node rejects
+# client writes, but enough for the log's share of that reserve.
 LEFT_FREE = 6 << 20
 # Enough new log for a snapshot of every group.
 WRITTEN_BYTES = 8 << 20

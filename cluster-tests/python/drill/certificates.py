@@ -22,6 +22,8 @@ def replace(cluster, node, days, directory):
 def certificates_expire(cluster, prometheus):
     """One node's certificate expires in ten days, another's in one."""
     ca_dir, soon, urgent = cluster.directory / "certs", cluster.node(1), cluster.node(2)
+    # Issue the short-lived certificates in a copy of the CA's directory, which leaves the original as it
+    # is.
     old = shutil.copytree(ca_dir, cluster.directory / "old-certs")
     replace(cluster, soon, SOON, old)
     replace(cluster, urgent, URGENT, old)

@@ -9,7 +9,8 @@ import time
 
 from support.processes import wait_until
 
-# Timeout for an alert in seconds, before scaling, and an unscaled allowance for the nodes.
+# The wait for an alert to fire or clear, in seconds. ALERT_MAX is divided by `scale`, like the durations in
+# the alert rules (--speedup). SLACK is added for the nodes, whose timers are not scaled.
 ALERT_MAX, SLACK = 2400, 60
 
 
@@ -31,7 +32,9 @@ class Fault:
 
 @dataclasses.dataclass
 class Row:
-    """The result for one alert. Times are in seconds."""
+    """The result for one alert: it `fired` so many seconds after the drill began, and `cleared` so many after the
+    remedy, which `step` describes.
+    """
 
     alert: str
     fault: str

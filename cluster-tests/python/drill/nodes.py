@@ -41,6 +41,7 @@ class SecureCluster(Cluster):
             stem = self.installed_certificates / node.name
             node.command += ["--tls-cert", f"{stem}.pem", "--tls-key", f"{stem}.key"]
         self.start()
+        # Unlike in `Cluster`, `token` is the path of a file with the token, which `run` passes to the CLI.
         self.token = self.root_token
         self.tokens = {
             name: self._make_token(name, *rules)
@@ -67,7 +68,7 @@ class SecureCluster(Cluster):
             (self.installed_certificates / "new").rename(self.installed_certificates / name)
 
     def run(self, *arguments, at=1, token=None, within=()):
-        """Runs the CLI against a node, by default with the operator token."""
+        """Runs the CLI against node `at`, by default with the operator token. `within` is a command that wraps it."""
         environment = {
             "QUORATE_ENDPOINT": self.node(at).url,
             "QUORATE_CA_FILE": str(self.ca_path),

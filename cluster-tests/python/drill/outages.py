@@ -13,7 +13,9 @@ from support.processes import wait_until
 TOKENS_TRUSTED = 65
 # Maximum log lines per second while other nodes are down, so that the log stays readable.
 LOGGED_MAX = 30
+# How often the drill for flapping leaders transfers the leadership.
 TRANSFERS = 6
+# How long `status --watch` runs, in seconds.
 WATCHED = 3
 # How long a node is paused, and then runs, in seconds. A pause above 150 ms would cost it its leaderships.
 STOPPED, RUNNING = 0.11, 1

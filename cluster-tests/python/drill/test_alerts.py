@@ -1,4 +1,8 @@
-"""Triggers each alert in a real Prometheus, runs the commands from its runbook, and waits for it to clear."""
+"""Triggers each alert in a real Prometheus, runs the commands from its runbook, and waits for it to clear.
+
+A drill does this for the alerts of one fault; drills.py describes how. The drills share one cluster, and run in the
+order of MODULES.
+"""
 
 import pytest
 

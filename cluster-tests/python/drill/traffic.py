@@ -5,6 +5,7 @@ from drill.drills import Fault, drill
 from support.processes import wait_until
 
 KEYS = 100
+# The pause of a client between two batches, in seconds.
 PAUSE = 0.05
 
 
@@ -14,6 +15,8 @@ def wrong_key_prefix(cluster, prometheus):
     writer = connect(cluster, 1)
     writer.pipeline_exact([("SET", f"user:{number}", number) for number in range(KEYS)])
     writer.close()
+    # The prefix that the clients read, and the reads per batch. The remedy also reads more, so that hits
+    # soon outweigh the earlier misses.
     pattern = ["User:", 1]
 
     def reads(iteration):

@@ -1,4 +1,8 @@
-"""The data, the probe and the measurements of a case. Data is encoded once, so that Python is not the bottleneck."""
+"""The data, the probe and the measurements of a case. Data is encoded once, so that Python is not the bottleneck.
+
+A case is one test of this suite, and consists of named steps. The probe is a separate process that keeps writing and
+reading small keys. Its longest request, the pause, shows how long a step has held up other clients.
+"""
 
 import binascii
 import contextlib
@@ -31,6 +35,7 @@ SLOWDOWN_MAX = 10
 REPLICATION_SECONDS = 1
 # How often an operation is started after a kill has interrupted it.
 ATTEMPTS_MAX = 5
+# The lowest limit of open files with which the suite runs. One case opens 5,000 connections.
 OPEN_FILES_MIN = 12_000
 
 
@@ -65,6 +70,8 @@ def describe(error):
 class Elements:
     """About `count` distinct, incompressible elements of `size` bytes, in blocks that differ only in their number."""
 
+    # An element begins with its name: the block's number in six digits, and its index in the block in four.
+    # The templates have MARK in place of the block's number.
     MARK = b"<@@@@>"
     NAME_BYTES = 10
     BLOCK_BYTES = 500_000
@@ -92,6 +99,8 @@ class Elements:
         return self.split(self.encoded("values", block))
 
     def split(self, body):
+        # Cuts the values out of encoded bulk strings of equal size. Each ends 2 bytes before the next, at
+        # its CRLF.
         stride = len(bulk(bytes(self.size)))
         return [body[end - self.size : end] for end in range(stride - 2, len(body), stride)]
 
@@ -99,6 +108,7 @@ class Elements:
         return [value for block in self.blocks for value in self.values(block)]
 
     def write(self, connection, command, key):
+        # `width` is the number of arguments per element.
         form, width = {"HSET": ("fields", 2), "ZADD": ("scores", 2)}.get(command, ("values", 1))
         count = width * self.per_block
         connection.stream(encode(command, key, count=count, body=self.encoded(form, block)) for block in self.blocks)
@@ -159,6 +169,8 @@ def run_probe(port, keys, pipe):
             return
 
 
+# The duration, the probe's longest request in seconds, the growth of the Raft terms, and the peak RSS in
+# bytes.
 Measurement = namedtuple("Measurement", "seconds pause elections rss")
 
 
@@ -222,6 +234,7 @@ class Server:
     def measured(self):
         """Measures a part of the current step."""
         terms = self.terms()
+        # These two calls reset the peak and the longest pause.
         self.peak_rss()
         self.longest_pause()
         started = time.monotonic()
@@ -293,6 +306,7 @@ class MeasuredCluster(Server):
         return next(span["group"] for span in slots or self.slots if span["first"] <= slot_of(key) <= span["last"])
 
     def key_in(self, group, prefix):
+        """Returns a key with this prefix whose slot belonged to the group when the cluster started."""
         return next(key for number in itertools.count() if self.group_of(key := f"{prefix}:{number}") == group)
 
     def owner_of(self, key):
@@ -330,6 +344,7 @@ class Case:
         self.report = []
 
     def scaled(self, size):
+        """Multiplies a size or count by --scale, which makes a run smaller and faster."""
         return max(2, int(size * self.scale))
 
     def fail(self, message):

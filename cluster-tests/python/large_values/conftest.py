@@ -1,4 +1,8 @@
-"""Gives each test a `Case`, and fails the test if the case has recorded a failure."""
+"""Gives each test a `Case`, and fails the test if the case has recorded a failure.
+
+A `Case` holds the processes and measurements of one test. It collects failures, so that the test can continue after
+one.
+"""
 
 import resource
 import signal

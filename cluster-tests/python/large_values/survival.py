@@ -27,6 +27,7 @@ class Survival:
         self.quarter = self.elements.count * self.elements.size // 4
         self.key = self.cluster.key_in(1, "survivor")
         self.group = 1
+        # The expected changes to the list: overwritten elements by index, and appended elements.
         self.edits = {}
         self.tail = []
         self.notes = []
@@ -111,6 +112,8 @@ class Survival:
             self.elements.write(connection, "RPUSH", self.key)
         self.take_snapshot(leader)
         if self.case.scale >= 1:
+            # Wait until the leader's log no longer has the entries that the follower needs next, with a
+            # margin of 10.
             wait_until(
                 "the log to be purged",
                 lambda: (leader.replica(self.group)["log_first"] or sys.maxsize) > last + 10,
@@ -268,6 +271,7 @@ class Writer(Repeated):
         self.connection = None
         self.numbers = itertools.count()
         self.acknowledged = []
+        # The values of failed appends, which may or may not have been applied.
         self.unknown = set()
         self.errors = 0
         self.longest = 0

@@ -274,6 +274,7 @@ def test_watch(case):
             connection.call("HSET", "watched", "field 7", "changed")
             fetched = node.api("GET", "/v1/kv/default/watched")
             require(fetched["value"] == {**fields, "field 7": "changed"}, "the fetched value differs")
+            # The response is a stream of server-sent events. `line[5:]` is the JSON after "data:".
             data = (line for line in events if line.startswith(b"data:"))
             line = next((line for line in data if json.loads(line[5:]).get("version") == fetched["version"]), None)
         require(line, "no event has the new version")

@@ -55,6 +55,7 @@ def mount_volume(node, size_mib):
 
 
 def value_of(number, size):
+    # The prime spreads the values of consecutive numbers over the noise.
     start = number * 7919 % (len(NOISE) - size)
     return NOISE[start : start + size]
 
@@ -84,6 +85,7 @@ def data_groups(node):
 
 
 def await_identical(nodes):
+    """Waits until all replicas of each data group have the same applied index and the same hash of their data."""
     for group in data_groups(nodes[0]):
 
         def states(group=group):

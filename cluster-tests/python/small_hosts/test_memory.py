@@ -35,6 +35,8 @@ class Containers:
     """A cluster with one container for each limit."""
 
     def __init__(self, testbed, limits_mib):
+        # 25/32 is 100 MiB of every 128. That is more than fits, so each node lowers the setting to the most
+        # that its container allows.
         flags = ["--maxmemory-policy", "allkeys-lru", "--memory-max", f"{max(limits_mib) * 25 // 32}MiB"]
         self.flags = flags
         self.cluster = Cluster(
@@ -74,6 +76,7 @@ def fill_and_recover(testbed, limits_mib, size):
     hosts = Containers(testbed, limits_mib)
     hosts.cluster.start()
     first = hosts.nodes[0]
+    # Write twice as much as fits, so that keys are evicted.
     count = 2 * hosts.memory_max() // (size + KEY_BYTES)
     assert write(first.resp, range(count), size) == []
     assert call(first.resp, "DBSIZE") < count * 2 // 3
@@ -124,6 +127,7 @@ def test_unequal_limits(testbed):
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("limit_mib", LIMITS_MIB)
 def test_import_of_a_full_dump(testbed, limit_mib, nodes, size):
+    # Redis gets the same setting as the nodes in `Containers`.
     redis = Redis(testbed, "--maxmemory", limit_mib * MIB * 25 // 32, "--maxmemory-policy", "allkeys-lru").start()
     assert write(redis.resp, range(limit_mib * MIB // size), size) == []
     call(redis.resp, "SAVE")
@@ -133,7 +137,8 @@ def test_import_of_a_full_dump(testbed, limit_mib, nodes, size):
     if nodes == 1:
         first.data.mkdir()
         shutil.move(redis.dump, first.data)
-        # Only a node without peers imports the dump in its directory.
+        # Only a node without peers imports the dump in its directory. Remove the four arguments
+        # `--seeds LIST --bootstrap-expect N`.
         seeds = first.command.index("--seeds")
         del first.command[seeds : seeds + 4]
         hosts.cluster.start()
@@ -165,6 +170,7 @@ def test_many_writers_on_a_full_cache(testbed, clients, size):
 
 def start_for_fragmentation(testbed, limits_mib, policy):
     """Node 1 leads all groups, and has a cache full of values of 2 kB."""
+    # 176 MiB is the most that a container of 256 MiB allows (docs/reference/limits.md).
     flags = ["--maxmemory-policy", policy, "--memory-max", "176MiB"]
     cluster = Cluster(testbed, size=len(limits_mib), groups=len(limits_mib), flags=flags, timeout_s=180)
     containers = [Container(node, limit) for node, limit in zip(cluster.nodes, limits_mib)]
@@ -201,6 +207,8 @@ def test_fragmented_node_evicts(testbed, limits_mib, popular_one_in):
                 # A snapshot retains the evicted values, while fragmentation grows.
                 for node in cluster.nodes:
                     call(node.resp, "BGSAVE")
+            # Reads keep every second or fourth small key from being evicted, so that the evictions leave
+            # gaps in the heap that are too small for the large values.
             read(leader.resp, SMALL_KEYS[::popular_one_in])
             assert write(leader.resp, LARGE_KEYS[first : first + 1000], 20_000) == []
         await_identical(cluster.nodes)
@@ -213,6 +221,8 @@ def test_fragmented_node_refuses_writes(testbed, limits_mib):
     cluster, containers = start_for_fragmentation(testbed, limits_mib, "noeviction")
     leader = cluster.node(1)
     with no_node_killed(containers), Connection(leader.resp) as connection:
+        # Keep every fourth key, so that the freed memory consists of gaps that are too small for the large
+        # values.
         for first in range(0, len(SMALL_KEYS), 1000):
             connection.call("DEL", *(f"key:{n}" for n in SMALL_KEYS[first : first + 1000] if n % 4))
         error = write(leader.resp, LARGE_KEYS, 20_000)[0]

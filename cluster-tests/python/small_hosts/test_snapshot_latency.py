@@ -13,7 +13,7 @@ pytestmark = pytest.mark.on_disk
 
 VALUE_BYTES = 1000
 WRITES_PER_SECOND = 200
-# The old snapshot is removed after the new one is complete.
+# How long the measurement continues after SAVE, to include the removal of the old snapshot.
 SECONDS_AFTER = 3
 
 
@@ -25,6 +25,7 @@ def latencies_ms(port, keys, is_done):
         while not is_done():
             due = started + len(latencies) / WRITES_PER_SECOND
             time.sleep(max(0, due - time.monotonic()))
+            # The prime scatters the writes over the keys.
             connection.call("SET", f"key:{len(latencies) * 7919 % keys}", value_of(len(latencies), VALUE_BYTES))
             latencies.append((time.monotonic() - due) * 1000)
     return sorted(latencies)

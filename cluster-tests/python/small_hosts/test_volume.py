@@ -25,6 +25,7 @@ def start(testbed, sizes_mib):
 def fill_volume(node):
     """Takes all free space, as another program would. Returns the file."""
     ballast = node.data / "ballast"
+    # dd ends with status 1 when the volume is full.
     run("dd", "if=/dev/zero", f"of={ballast}", "bs=64k", status=1)
     return ballast
 
@@ -32,7 +33,8 @@ def fill_volume(node):
 def test_empty_node_uses_less_than_16_mib(testbed):
     node = Cluster(testbed, size=1, groups=1).start().node(1)
     call(node.resp, "SET", "key", "value")
-    # The log's end record is empty, and the running node can rename it at any time.
+    # Skip the `.end` file, whose name records how far the log reaches. It is empty, and the running node
+    # can rename it at any time.
     used = sum(os.stat(file).st_blocks * 512 for file in node.data.rglob("*") if file.suffix != ".end")
     print(f"\nan empty node uses {used / MIB:.1f} MiB")
     assert used < 16 * MIB
@@ -54,6 +56,7 @@ def test_overwrites_never_fail(testbed, sizes_mib, size):
 def test_deleting_keys_restores_service(testbed, sizes_mib, remedy):
     cluster = start(testbed, sizes_mib)
     node = cluster.node(1)
+    # 1,100 values of 1,000 bytes for each MiB are slightly more than the volume holds.
     for error in write(node.resp, range(sizes_mib[0] * 1100), 1000) or ["no error"]:
         assert error.startswith("-OOM") and "disk" in error and "delete keys" in error, error
     keys = call(node.resp, "DBSIZE")
@@ -65,6 +68,7 @@ def test_deleting_keys_restores_service(testbed, sizes_mib, remedy):
         assert connection.call("GET", "key:0") == value_of(0, 1000)
         connection.pipeline([("DEL", f"key:{n}") for n in range(keys // 2)] if remedy == "DEL" else [("FLUSHALL",)])
     wait_until("writes resume", lambda: call(node.resp, "SET", "key", "value"))
+    # Overwrites of twice the volume's size show that the node frees its log again.
     assert write(node.resp, range(sizes_mib[0] * 2200), 1000, keys=1000) == []
 
 

@@ -13,7 +13,9 @@ from support.prerequisites import redis_server, server_binary
 from support.processes import WAIT_SECONDS_MAX, Process, free_port, is_listening, run
 from support.resp import Connection, ReplyError
 
+# The default number of groups that store keys. Group 0, the meta group, exists in addition.
 DATA_GROUPS = int(os.environ.get("DATA_GROUPS", 3))
+# A file system in memory, which a testbed uses if it has this much free space.
 MEMORY = "/dev/shm"
 MEMORY_FREE_BYTES_MIN = 4 << 30
 
@@ -27,6 +29,7 @@ def memory_is_usable():
 class Testbed(contextlib.ExitStack):
     """A temporary directory and the processes that use it. It prefers memory, because a shared disk can stall."""
 
+    # Keeps pytest from collecting this class because of its name.
     __test__ = False
 
     def __init__(self, on_disk=False):
@@ -48,6 +51,7 @@ class Redis(Process):
         self.data = testbed.directory / f"redis-{self.resp}"
         self.data.mkdir()
         self.dump = self.data / "dump.rdb"
+        # The hyphen makes the IPv6 address optional.
         flags = ["--port", self.resp, "--bind", HOST, "-::1", "--save", "", "--dir", self.data, *flags]
         super().__init__(testbed, self.data.name, redis_server(), *flags, env=env)
 
@@ -78,6 +82,7 @@ class Node(Process):
         command = [cluster.binary, "serve", "--id", number, "--data-dir", self.data, "--http", self.endpoint]
         command += ["--peer", f"{HOST}:{self.peer}", "--resp", f"{HOST}:{self.resp}"]
         command += ["--resp-cluster", f"{HOST}:{self.resp_cluster}"]
+        # The node stops at once on SIGTERM, instead of serving on for a while.
         super().__init__(cluster.testbed, name, *command, env={"QUORATE_SHUTDOWN_DELAY": 0})
 
     def request(self, method, path, body=None, headers=()):
@@ -117,6 +122,7 @@ class Node(Process):
         self.start().await_ready()
 
     def replica(self, group):
+        """Returns the state of this node's own replica of the group, such as its leader and its log indexes."""
         return self.api("GET", f"/v1/cluster/groups/{group}?local=true")
 
     def make_leader(self, group):

@@ -84,6 +84,7 @@ class Process:
         self.log = testbed.directory / f"{name}.log"
         self.log.touch()
         self.popen = None
+        # The peak RSS in bytes before the last kill, which /proc no longer shows.
         self.earlier_peak = 0
         testbed.processes.append(self)
         testbed.callback(self.kill)
@@ -148,6 +149,7 @@ class Process:
         return "\n".join(self.output().splitlines()[-lines:])
 
     def statistic(self, file, name):
+        """Returns a number from a file in /proc/PID, or 0 if it is missing or the process does not run."""
         if not self.is_running():
             return 0
         match = re.search(rf"^{name}:\s*(\d+)", Path(f"/proc/{self.popen.pid}/{file}").read_text(), re.M)
@@ -162,6 +164,7 @@ class Process:
     def reset_peak_rss(self):
         self.earlier_peak = 0
         if self.is_running():
+            # Writing 5 resets VmHWM, the peak RSS.
             Path(f"/proc/{self.popen.pid}/clear_refs").write_text("5")
 
     def bytes_written(self):

@@ -41,6 +41,7 @@ PERIODIC_LOOKUPS_PER_SECOND_MAX = 120
 # These calls resolve a path or list a directory. No request needs one, because the log's file is already open.
 LOOKUP = re.compile(r"open|stat|access|readlink|getdents|getcwd|xattr")
 
+# A typical script: the counter of a rate limiter.
 LIMITER = "local n=redis.call('incr',KEYS[1]) if n==1 then redis.call('expire',KEYS[1],60) end return n"
 LIBRARY = f"#!lua name=limits\nredis.register_function('limit', function(KEYS) {LIMITER} end)"
 
@@ -190,6 +191,7 @@ def test_requests_make_few_system_calls_and_no_file_lookups(testbed, size, secur
     cluster = create_cluster(testbed, size, secure)
     with traced(cluster) as calls:
         cluster.node(1).make_leader(1)
+        # The last node: the leader in a cluster of one, and a follower in a cluster of three.
         with Client(cluster.node(size)) as client:
             moments = {kind: send_requests(client, send) for kind, (send, _) in KINDS.items()}
 

@@ -30,7 +30,8 @@ compressing_proxies = pytest.mark.parametrize("name", ["Caddy", "HAProxy"])
 GZIP = {"Accept-Encoding": "gzip"}
 # Proxies do not compress short responses.
 LONG_BODY = json.dumps({"value": "x" * 4096})
-# The heartbeat of a watch is slower than this, and far too small to fill a proxy's buffer.
+# How long to wait for the event of a watch. Heartbeats, which are rarer than this and far too small to fill
+# a proxy's buffer, cannot push the event out.
 EVENT_SECONDS_MAX = 8
 
 

@@ -9,6 +9,8 @@ from support import TARGET
 from support.prerequisites import debian_source, require, server_binary
 from support.processes import run
 
+# serve.sh PROGRAM FILE DIR COMMAND… starts a server from a configuration file, and prints its reply to the
+# command. It runs in a new network namespace, where port 6379 is free.
 SERVE = ["unshare", "--map-root-user", "--net", Path(__file__).with_name("serve.sh")]
 
 
@@ -22,6 +24,7 @@ def from_conda(package, version):
 
 def check(testbed, file, server):
     require("redis-cli", "ip", str(server))
+    # Quorate is started under the name of the real server, as it is when it replaces that server.
     link = testbed.directory / Path(server).name
     link.symlink_to(server_binary())
     policy = run(*SERVE, link, file, testbed.directory / "node", "config", "get", "maxmemory-policy").stdout

@@ -64,6 +64,8 @@ def sed(script, *files):
 
 
 def skipped_tests(file, mode=None):
+    # The columns are the test's name, the reason, and optionally the only mode in which the test is
+    # skipped.
     rows = [line.split("\t") for line in (HERE / file).read_text().splitlines() if line and not line.startswith("#")]
     return [row[0] for row in rows if len(row) < 3 or row[2] == mode]
 
@@ -116,6 +118,7 @@ def test_commands(testbed, copy_sources, cluster, mode):
     skipped = skipped_tests("skip.tsv", mode)
     log = ""
     for suite, units in units_by_suite.items():
+        # The harness applies each test file's settings with CONFIG SET. Ignore those that Quorate refuses.
         sed(r"s/^( {8})(r config set \$param \$val)/\1catch {\2}/", suite / "tests/support/server.tcl")
         log += run_units(testbed, suite, units, skipped, flags)
     if mode == "plain" and UNITS == ALL_UNITS:

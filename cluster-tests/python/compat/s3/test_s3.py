@@ -163,7 +163,8 @@ def test_schedule_retention_and_failing_backups(cluster):
         names = " ".join(objects("scheduled"))
         return "-full-" in names and oldest not in names
 
-    # The next leader continues the schedule, and deletes the backups of the previous one.
+    # The leader of group 0, the meta group, runs the schedule. The next leader continues it, and deletes
+    # the backups of the previous one.
     third.make_leader(0)
     eventually("the oldest backup is deleted", is_replaced)
     eventually("the status is ok", lambda: prints("BACKUPS  ok", second, "status"))
@@ -173,7 +174,8 @@ def test_schedule_retention_and_failing_backups(cluster):
         third.make_leader(0)
         return prints("BACKUPS  failing.*node 3.*403", second, "status")
 
-    # The running schedule is not tested again, so only its next backup can notice this.
+    # The nodes test their access to the location only when a schedule is set, so only the next backup can
+    # notice the wrong credentials.
     restart_with(third, WRONG)
     eventually("the status shows the failure", is_failing)
     assert_refused("backups +scheduled backups are failing.*node 3.*403", second, "doctor")
