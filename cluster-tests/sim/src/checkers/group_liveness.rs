@@ -22,13 +22,16 @@ const KIND: &str = "group-liveness";
 /// How long the survivors get to declare a group down, in ns: the request timeout, plus the time to notice
 /// the failures.
 const DOWN_AFTER_NS: u64 = 7 * SECOND;
-/// The time in which the requests for a group that is down must fail, in addition to their round trips, in
-/// ns.
+/// The time in which the requests for a group that is down must fail, in ns. The check also allows them
+/// eight of the longest round trips that the cluster must support.
 const FAILS_WITHIN_NS: u64 = 100 * MS;
 
-/// Stops nodes of a healed cluster until a data group has no majority. If another still has one, every
-/// survivor must stay ready, serve that group, and refuse the requests for the lost ones at once.
+/// Stops nodes of a healed cluster, whose faults have ended, until a data group has no majority. If another
+/// still has one, every survivor must stay ready, serve that group, and refuse the requests for the lost
+/// ones at once. Afterwards, the stopped nodes are started again.
 pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
+    // The voters by group id. The check is skipped if it is disabled, or if the simulation's faults may
+    // still change voters or slots or lose writes.
     let Some(voters) = stable_voters(&sim.cluster) else { return Ok(()) };
 
     let mut random = sim.cluster.seed.stream("lost groups");
@@ -38,6 +41,8 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
         2 * nodes.iter().filter(|node| voters.contains(node)).count() > voters.len()
     };
     let mut victims = Vec::new();
+
+    // Group 0 is the meta group, which stores the cluster's metadata and no keys.
     while voters[1..].iter().all(|voters| has_majority(voters, &survivors)) {
         victims.extend(survivors.pop());
     }
@@ -59,6 +64,7 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
 
     sim.cluster.trace.event(format!("only {survivors:?} survive"));
     for machine in sim.cluster.machines.values_mut().filter(|machine| victims.contains(&machine.number)) {
+        // Half of the crashes are power losses.
         machine.crash(random.random_bool(0.5));
     }
     let before = process_starts(&sim.cluster);
@@ -78,6 +84,8 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     sim.until("every node can serve again", liveness::WITHIN_NS, Cluster::all_ready)
 }
 
+/// Reads and writes at every survivor. `served` names keys in groups that have a majority, and `lost` the
+/// keys in the other groups.
 fn check_survivors(
     sim: &mut Simulation,
     survivors: &[u64],

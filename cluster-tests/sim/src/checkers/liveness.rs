@@ -1,4 +1,6 @@
-//! Liveness checks: what a healed cluster must achieve within a limited simulated time.
+//! Liveness checks: what a healed cluster, whose injected faults have ended, must achieve within a limited
+//! simulated time. The operations of the checks are added to the clients' history, so that the
+//! linearizability check knows their writes. A `number` is the id of a node.
 
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ const MOVED_LATE_MS_MAX: u64 = 400;
 const CLIENT: u64 = 999;
 
 /// Checks that every group has a leader, every node can write to every group, all replicas converge, every
-/// node is ready, and every key is readable. Returns a node that has served.
+/// node is ready, and every key is readable. Returns the id of a running node, for further requests.
 pub(crate) fn check(sim: &mut Simulation) -> Result<u64, Violation> {
     sim.until("every node runs", WITHIN_NS, Cluster::all_started)?;
     sim.until("every group has a leader", WITHIN_NS, has_leaders)?;
@@ -59,7 +61,9 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<u64, Violation> {
     Ok(numbers[0])
 }
 
-/// Migrates a key and a hash field with a TTL through all groups, and checks that the TTLs were not extended.
+/// Migrates a key and a hash field with a TTL through all data groups, and checks that the TTLs were not
+/// extended by more than `MOVED_LATE_MS_MAX`. It runs only in simulations whose faults include slot
+/// migrations.
 pub(crate) fn check_expiry_time(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
     if !sim.cluster.plan.faults.contains(&Fault::MoveSlots) {
         return Ok(());
@@ -224,6 +228,7 @@ pub(crate) fn execute_at(
     Ok(results)
 }
 
+/// Starts the operations at a node. The receiver is closed without a result if the node is down or stops.
 fn begin(
     cluster: &Cluster,
     number: u64,
@@ -246,6 +251,9 @@ fn record(cluster: &mut Cluster, node: u64, key: &str, input: &Input, call_ns: u
     let OperationResult { outcome, output, time_ms, error, .. } = result;
     let key = key.to_owned();
     let input = input.clone();
+
+    // A process of a history ends with an unknown outcome and has one operation at a time, so each
+    // operation gets its own. `return_ns` is unique.
     let process = CLIENT + return_ns;
     let operation = Operation {
         client: CLIENT,

@@ -28,12 +28,14 @@ const IDLE_NS: u64 = 1200 * MS;
 /// replaced, unless the links within the healed majority are so slow that they justify a higher limit.
 const LEADER_ROUND_TRIP_MAX_NS: u64 = 350 * MS;
 
-/// Requires that after [`ADAPTED_WITHIN_NS`], every node that reaches a majority reads and writes in every
-/// group without an error, and that no leader is slow or changes. Then checks the nodes' readiness.
+/// Heals a majority, and requires that after [`ADAPTED_WITHIN_NS`], every node that reaches it reads and
+/// writes in every group without an error. No leader may be slow, or change unless it has a narrow link
+/// (see `check_progress`). Then checks the nodes' readiness.
 pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
     let Some(voters) = stable_voters(&sim.cluster) else { return Ok(()) };
     let majority = sim.nemesis.heal_only_a_majority(&mut sim.cluster, &voters);
-    // An idle cluster is the harder case for heartbeats, and a busy one for leadership transfers.
+    // An idle cluster is the harder case for heartbeats, and a busy one for leadership transfers. The
+    // plan's random number of keys serves as the coin that chooses between them.
     sim.cluster.clients_active = sim.cluster.plan.keys.is_multiple_of(2);
     // A disk error that was injected earlier may still stop a process. The check then starts again with the
     // full time limit.
@@ -54,8 +56,10 @@ pub(crate) fn process_starts(cluster: &Cluster) -> Vec<(u64, bool)> {
     cluster.machines.values().map(|machine| (machine.starts, machine.is_up())).collect()
 }
 
-/// Returns the voters of each group. Returns `None` if the plan does not enable this check, if its faults
-/// may still change voters or slots, if it relaxes durability, or if a group has not bootstrapped.
+/// Returns the voters of each group, indexed by group id. Returns `None` if the plan (the simulation's
+/// configuration) does not enable this check, if its faults may still change voters or slots, if some
+/// writes are acknowledged before they are on disk (any mode but `DurabilityMode::None`), or if a group has
+/// not bootstrapped.
 pub(crate) fn stable_voters(cluster: &Cluster) -> Option<Vec<BTreeSet<u64>>> {
     let plan = &cluster.plan;
     let moves_data =
@@ -112,6 +116,9 @@ fn check_progress(
     if before.iter().zip(leaders(cluster)).any(|(&before, now)| before != now && must_stay(before)) {
         return Err(violation(cluster, format!("the leaders {before:?} have changed")));
     }
+
+    // A leader may need twice the round trip of a healed node, plus the longest round trip that the cluster
+    // must support.
     let healed_ns = majority.first().map_or(0, |&node| 2 * quorum_round_trip_ns(cluster, node, majority));
     for (leader, voters) in before.into_iter().zip(voters) {
         let round_trip_ns = leader.map_or(0, |leader| quorum_round_trip_ns(cluster, leader, voters));
@@ -126,7 +133,8 @@ fn check_progress(
     readiness::check(sim, &nodes)
 }
 
-/// Returns the running nodes whose good links into `majority` reach a majority of each voter set.
+/// Returns the nodes of `majority`, and the other running nodes with a working disk whose good links into
+/// it reach a majority of each voter set.
 fn nodes_that_must_serve(cluster: &Cluster, voters: &[BTreeSet<u64>], majority: &BTreeSet<u64>) -> Vec<u64> {
     let is_good = |from, to| cluster.link_effect(from, to).is_none();
     let is_healthy =

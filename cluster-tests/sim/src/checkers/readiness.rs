@@ -29,6 +29,7 @@ const UNREADY_AFTER_NS: u64 = 7 * SECOND;
 struct Observation {
     /// The errors of the reads that have failed.
     errors: Vec<String>,
+    /// The node's failing readiness checks, as `name: detail`. The node is ready if there are none.
     failing_checks: Vec<String>,
 }
 
@@ -38,6 +39,9 @@ struct Observation {
 pub(crate) fn check_partial_partition(sim: &mut Simulation) -> Result<(), Violation> {
     let cluster = &sim.cluster;
     let mut nodes = cluster.numbers(Machine::is_running);
+
+    // The scenario needs a leader, a relay, the neighbour and the remote node. It is also skipped if the
+    // liveness checks are disabled, or if faults may still change voters or slots or lose writes.
     if nodes.len() < 4 || stable_voters(cluster).is_none() {
         return Ok(());
     }
@@ -117,6 +121,7 @@ fn observe(sim: &mut Simulation) -> Result<BTreeMap<u64, Observation>, Violation
     Ok(observations)
 }
 
+/// Returns the first breach of the rule. Only a node that serves all groups is used for comparison.
 fn find_problem(cluster: &Cluster, seen: &BTreeMap<u64, Observation>, trusted: &[u64]) -> Option<String> {
     let mut serving = Vec::new();
     let mut ready = Vec::new();
@@ -124,6 +129,9 @@ fn find_problem(cluster: &Cluster, seen: &BTreeMap<u64, Observation>, trusted: &
         if !trusted.contains(&node) || !errors.is_empty() {
             continue;
         }
+
+        // The check `leaders` reports groups without a reachable leader. A single node may fail other
+        // checks for good reasons, for example while it catches up.
         if let Some(check) = failing_checks.iter().find(|check| check.starts_with("leaders")) {
             return Some(format!("node {node} serves every group, but is not ready: {check}"));
         }

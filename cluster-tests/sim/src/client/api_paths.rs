@@ -43,6 +43,7 @@ impl ApiPath {
     }
 }
 
+/// Operations, each with the name of its key or hash field.
 type Operations = [(String, Input)];
 
 /// Executes operations at one node through the requested API, falling back to the general API if it does not
@@ -55,6 +56,7 @@ pub(crate) async fn execute_via(
 ) -> Vec<OperationResult> {
     let results = match api {
         ApiPath::Script => read_as_script(node, &operations, timeout).await,
+        // The remaining APIs are not used for hash fields.
         _ if operations.iter().any(|(name, _)| hash_field::split(name).is_some()) => None,
         ApiPath::Full => None,
         ApiPath::Transaction => read_in_transaction(node, &operations, timeout).await,
@@ -97,7 +99,8 @@ pub(crate) async fn write_pipeline(
     results
 }
 
-/// Reads the local replica and validates the result. Returns `None` if a key has changed.
+/// Reads the local replica and lets the leader confirm that the key is unchanged. Returns `None` if it has
+/// changed, if a step fails, or unless the operation is a single linearizable read.
 async fn read_as_script(
     node: &ClusterNode,
     operations: &Operations,

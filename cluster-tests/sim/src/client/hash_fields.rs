@@ -1,5 +1,7 @@
 //! Executes simulated operations on hash fields. The real planners of the Redis commands translate each
-//! operation to a read or a state machine command, so the simulator proposes what the RESP server would.
+//! operation to a read or a state machine command, so the simulator proposes what the RESP server would. A
+//! planner also returns a builder, which makes the Redis reply from the result. The name `field-HASH.FIELD`
+//! stands for a field of the hash `field-HASH`, and `Input::default()` is a read.
 
 use bytes::Bytes;
 use quorate_checker::hash_field::{self, FieldReply};
@@ -71,6 +73,8 @@ pub(crate) fn write_result(input: &Input, builder: WriteReplyBuilder, written: W
     classify(input, builder.build(&CONTEXT, Few::from([Applied { reply, time_ms }])), time_ms)
 }
 
+/// Converts a Redis reply about one field. Commands for several fields reply with an array, which is
+/// unwrapped.
 pub(crate) fn field_reply(reply: &Value) -> Option<FieldReply> {
     match reply {
         Value::Null => Some(FieldReply::Null),
@@ -81,6 +85,8 @@ pub(crate) fn field_reply(reply: &Value) -> Option<FieldReply> {
     }
 }
 
+/// Converts a Redis reply to a result of the history. `time_ms` is the time on the group's replicated
+/// clock.
 fn classify(input: &Input, reply: Value, time_ms: u64) -> OperationResult {
     if let Value::Error(error) = reply {
         return OperationResult::failed(error);

@@ -1,4 +1,7 @@
-//! Translates history operations into calls of the node's API, and classifies the results.
+//! Translates the operations of simulated clients into calls of the node's API, and classifies the results
+//! for the history, which the linearizability check reads: an operation succeeded (`Ok`), certainly had no
+//! effect (`Fail`), or may have had one (`Unknown`). An operation is an `Input` with the name of a key or
+//! of a hash field.
 
 use std::time::Duration;
 
@@ -150,6 +153,8 @@ pub(crate) fn classify_write(input: &Input, result: Result<WriteOk, Error>) -> O
         }
     };
 
+    // A failed comparison is a regular result of a compare-and-swap. Any other rejection means that the
+    // write had no effect.
     let is_cas = matches!(input, Input::Cas { .. });
     let (output, expiry_time) = match ok.reply {
         Reply::Written(written) => {

@@ -1,19 +1,25 @@
-//! The result of one operation, in the terms of a history.
+//! The result of one operation of a simulated client, in the terms of a history, which is the record of all
+//! operations that the linearizability check reads.
 
 use quorate_checker::history::{Input, Outcome, Output};
 
 /// The classified result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OperationResult {
+    /// Whether the operation succeeded, certainly had no effect, or may have had one.
     pub(crate) outcome: Outcome,
+    /// What a successful operation returned.
     pub(crate) output: Option<Output>,
+    /// The group time in the response, in ms. Group time is the replicated clock of the key's group, which
+    /// determines expiry.
     pub(crate) time_ms: Option<u64>,
+    /// The error message, or an empty string.
     pub(crate) error: String,
     /// The staleness bound that a local read reported, in ms on the serving node's clock.
     pub(crate) age_ms: Option<u64>,
     /// The key's expiry time in the result, in ms of group time.
     pub(crate) expiry_time: Option<u64>,
-    /// Whether the application's near cache returned the result.
+    /// Whether the near cache, a cache inside the application's process, returned the result.
     pub(crate) is_from_near_cache: bool,
 }
 

@@ -1,6 +1,8 @@
 //! Records the requests and faults of a simulation for the check of the failover promise
 //! ([`quorate_checker::failover`]), by which a leader change must not cause errors while a majority works.
-//! Each fault is recorded as a period in which it excuses some errors.
+//! Each fault is recorded as an impairment: a period with an effect that excuses some errors. During a
+//! `Delay`, any request may time out, and during an `Exemption`, the promise does not apply at all. A
+//! duration of `u64::MAX` lasts until the end of the simulation.
 //!
 //! The state of processes and links is sampled on every tick, because faults overlap and undo each other.
 
@@ -27,6 +29,7 @@ pub(crate) struct FailoverLog {
     pub(crate) requests: Vec<ClientRequest>,
     /// The sampled effects that have not ended, with their indices in the timeline.
     current: BTreeMap<Effect, usize>,
+    /// Whether all groups have had a leader at the same time. Until then, any request may time out.
     is_bootstrapped: bool,
 }
 
@@ -38,6 +41,7 @@ impl FailoverLog {
         let mut log =
             Self { timeline, requests: Vec::new(), current: BTreeMap::new(), is_bootstrapped: false };
         match plan.durability {
+            // Every write is on disk before it is acknowledged.
             DurabilityMode::None => {}
             DurabilityMode::SemiSync => log.add(Effect::Exemption, 0, u64::MAX),
             // The clients' namespace is `sync`, but its groups may wait for voters that have lost other
@@ -77,6 +81,7 @@ impl FailoverLog {
         });
     }
 
+    /// Extends the periods of the sampled effects that continue, and begins a period for each new one.
     fn update(&mut self, effects: &BTreeSet<Effect>, now_ns: u64) {
         self.current.retain(|effect, _| effects.contains(effect));
         for &effect in effects {
