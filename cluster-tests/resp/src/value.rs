@@ -180,7 +180,7 @@ pub fn push_bulk(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a line with a length.
+/// Appends a line with a length. `kind` is its type character, such as `*` for an array.
 #[inline]
 pub fn push_length(kind: u8, length: usize, out: &mut Vec<u8>) {
     out.push(kind);
