@@ -34,6 +34,7 @@ pub use page::{BackupKey, BackupPage, BackupRecord, PageReader, PageWriter, Unch
 /// The magic number and the format version. Builds before 0.1.0 used another magic number, so their format
 /// versions cannot be mistaken for those of this magic number.
 const MAGIC: &[u8] = b"QBKP\x01";
+/// The size of a frame's kind, number, length and checksum.
 const HEADER_BYTES: usize = 1 + 3 * size_of::<u32>();
 
 /// One frame of a backup.
@@ -66,6 +67,7 @@ pub enum BackupError {
 /// Writes the frames of one backup.
 #[derive(Debug, Default)]
 pub struct BackupWriter {
+    /// The sequence number of the next frame, counted from 0.
     number: u32,
 }
 
@@ -104,10 +106,13 @@ fn checksum(header: &[u8], body: &[u8]) -> u32 {
 /// Reads the frames of one backup from pieces of any size.
 #[derive(Debug, Default)]
 pub struct BackupReader {
+    /// The bytes that were pushed but not consumed yet.
     buffer: BytesMut,
+    /// The sequence number that the next frame must have.
     number: u32,
     /// The number of bytes of the backup that precede `buffer`, and have already been read.
     offset: u64,
+    /// Whether an end or a failure frame has been read. Nothing may follow it.
     has_ended: bool,
 }
 
@@ -146,6 +151,8 @@ impl BackupReader {
         let mut header = Decoder::new(Bytes::copy_from_slice(&self.buffer[..HEADER_BYTES]));
         let fields = (header.u8(), header.u32(), header.u32(), header.u32());
         let (Ok(kind), Ok(number), Ok(len), Ok(sum)) = fields else { return Err(damaged) };
+
+        // The kinds are 0 for the head, 1 for a page, 2 for the end and 3 for a failure.
         if number != self.number || kind > 3 || len as usize > BACKUP_PAGE_BYTES_MAX {
             return Err(damaged);
         }

@@ -19,6 +19,7 @@ use quorate_primitives::slot::{SLOTS, Slot};
 use crate::chunk::{Value, ValueAssembler, ValueWriter};
 use crate::map::{CopiedKey, Position, TtlMap, copied, put_copied};
 
+// The first byte of each record. `HOT_KEY` is a `KEY` that was read recently.
 const KEY: u8 = 0;
 const UNCHANGED: u8 = 1;
 const HOT_KEY: u8 = 2;
@@ -91,6 +92,9 @@ impl PageWriter {
             keys = self.put_entries(&mut records, map, from, last, known, is_hot);
         }
         self.put_chunks(&mut records);
+
+        // While chunks remain, the caller only needs some position so that it requests a next page. The
+        // next call ignores `from`.
         let next = if self.large.is_empty() { self.next } else { Some(from) };
         BackupPage { records: compress(&records), keys, next }
     }
@@ -109,6 +113,8 @@ impl PageWriter {
         let mut unchanged = Vec::new();
         let mut keys = 0;
         let mut scratch = BytesMut::new();
+
+        // The map's times are on the group's replicated clock, and a backup stores Unix times.
         let ahead_ms = map.wall_ms().wrapping_sub(map.time_ms()) as i64;
         let mut before = from;
         self.next = None;
@@ -214,6 +220,7 @@ enum PageRecord {
 pub struct PageReader {
     /// The key whose chunks are being read.
     large: Option<(BackupKey, ValueAssembler)>,
+    /// Whether large values are only validated, and not kept.
     discards: bool,
 }
 
@@ -336,6 +343,7 @@ impl BackupRecord {
 /// merged.
 #[derive(Debug, Default)]
 pub struct Unchanged {
+    /// For each slot, the sorted versions that have not been found in the full backup yet.
     slots: BTreeMap<Slot, Vec<u64>>,
 }
 

@@ -158,6 +158,8 @@ impl ValueAssembler {
         Ok(())
     }
 
+    /// Decodes and applies one splice. It replaces `removed` items of the list `index`, and `following` is
+    /// the number of items after those.
     fn splice(&mut self, input: &mut Decoder) -> Result<(), DecodeError> {
         let Some(Value { content: Content::Collection(collection), .. }) = &mut self.value else {
             return Err(DecodeError::Trailing(input.remaining()));

@@ -98,6 +98,8 @@ pub(super) fn count_and_option<'a>(
     let number = negatable(count)?;
     match rest {
         [] => Ok((Some(count), false)),
+        // With the option, the reply has two elements for each one sampled, and Redis refuses a count that
+        // would overflow if doubled.
         [given] if is_keyword(given, option) && number.abs() > i64::MAX / 2 => {
             Err(redis_error("value is out of range"))
         }

@@ -11,9 +11,10 @@ use super::paged_list::{PagedList, split_item};
 use super::validation::are_distinct;
 use crate::key_hash::{KeyRef, hash_of};
 
-/// A dictionary with more names, or with a longer name or value, is converted to hash order. Redis uses the
-/// same limits.
+/// A dictionary with more names is converted to hash order, and never converted back. Redis has the same
+/// limits.
 const SMALL_COUNT_MAX: usize = 128;
+/// A name or value with more bytes also converts the dictionary to hash order.
 const SMALL_BYTES_MAX: usize = 64;
 /// The number of names that [`Dict::contains_pairs`] sorts at a time, which bounds its memory.
 const LOOKUP_BATCH_NAMES: usize = if cfg!(test) { 50 } else { 1 << 18 };
@@ -23,6 +24,7 @@ const LOOKUP_BATCH_NAMES: usize = if cfg!(test) { 50 } else { 1 << 18 };
 pub struct Dict {
     /// Each item is a length-prefixed name followed by its value.
     pub(super) items: PagedList,
+    /// Whether the items are ordered by name hash and then by name, rather than by insertion.
     pub(super) is_hashed: bool,
 }
 
@@ -249,6 +251,8 @@ impl Dict {
         if !self.is_hashed {
             return (0, self.iter().collect());
         }
+
+        // A cursor is the hash at which to continue, so a page never ends between names with the same hash.
         let Ok(cursor) = u32::try_from(cursor) else { return (0, Vec::new()) };
         // The empty name precedes all others with the same hash.
         let (Ok((start, _)) | Err(start)) = self.find_hashed((cursor, &[]));

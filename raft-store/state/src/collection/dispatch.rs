@@ -39,7 +39,8 @@ pub struct CollectionCommand {
     work: Work,
     /// The seed or timestamp, if any, that the proposing node must append to the client's arguments.
     pub implicit_argument: Option<ImplicitArgument>,
-    /// Whether the command sets or returns field expiry times; see [`CollectionCall::at`].
+    /// Whether the command sets or returns field expiry times. Those are in *group time*, the group's
+    /// replicated clock; see [`CollectionCall::at`].
     pub(super) uses_group_time: bool,
     /// Returns whether Redis checks the key's type before it checks these arguments. They are then not
     /// validated in advance, because a key of another type must get `WRONGTYPE` instead of the argument
@@ -131,6 +132,8 @@ pub(super) const fn write(
     CollectionCommand::new(name, Handler::Write(writer, growth, event), work)
 }
 
+/// The command tables of all modules. `commands` is that of sorted sets, and the last four are those of
+/// streams.
 const FAMILIES: [&[CollectionCommand]; 10] = [
     geo::COMMANDS,
     hash::COMMANDS,
@@ -272,6 +275,7 @@ impl CollectionCall {
             return Ok(call);
         }
         match call.execute(&mut command.kind().empty(), &mut ReplyBudget::default()) {
+            // These two rejections depend on the collection's contents, so the real one may not cause them.
             Ok(_) | Err(Rejection::Missing | Rejection::InvalidState(_)) => Ok(call),
             Err(error) => Err(error),
         }

@@ -99,6 +99,8 @@ impl GeoPosition {
     /// Returns the geohash string. Its last character is padding, because a score has only 52 bits.
     fn geohash(self) -> Bytes {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
+
+        // A standard geohash spans all latitudes, unlike a score. Each character encodes 5 bits.
         let cell = self.cell(90.0);
         let mut geohash: Vec<u8> =
             (1..=10).map(|digit| ALPHABET[(cell >> (2 * STEPS - 5 * digit) & 31) as usize]).collect();
@@ -119,10 +121,12 @@ impl Corner {
         Self { east: every_other(score >> 1), north: every_other(score) }
     }
 
+    /// Returns the longitude that lies `cells` smallest cells east of the corner.
     fn longitude(&self, cells: f64) -> f64 {
         degrees(self.east, cells, LONGITUDE_MAX)
     }
 
+    /// Returns the latitude that lies `cells` smallest cells north of the corner.
     fn latitude(&self, cells: f64) -> f64 {
         degrees(self.north, cells, LATITUDE_MAX)
     }
@@ -133,6 +137,7 @@ fn degrees(index: u64, cells: f64, max: f64) -> f64 {
     (index as f64 + cells) / f64::from(1 << STEPS) * (2.0 * max) - max
 }
 
+/// Returns the coordinate halfway between the two edges of a smallest cell.
 fn middle(edge: impl Fn(f64) -> f64) -> f64 {
     (edge(0.0) + edge(1.0)) / 2.0
 }
@@ -162,6 +167,9 @@ impl Area {
         };
         // Add a small margin for rounding errors.
         let angle = radius / EARTH_RADIUS_M * 1.000_001 + 1e-9;
+
+        // Away from the equator, the same distance spans more degrees of longitude. An area that reaches a
+        // pole spans all of them.
         let to_pole = (90.0 - center.latitude.abs()).to_radians();
         let sideways = if angle < to_pole {
             (angle.sin() / center.latitude.to_radians().cos()).min(1.0).asin().to_degrees()
@@ -252,13 +260,18 @@ struct GeoQuery {
     is_from_member: bool,
     /// The shape of the area, and the length of its unit in metres.
     shape: Option<(AreaShape, f64)>,
+    /// `Some(true)` for `DESC`, `Some(false)` for `ASC`, and `None` if no order was requested.
     is_farthest_first: Option<bool>,
     count: Option<usize>,
+    /// `ANY`: the search stops at the first `count` matches, instead of finding the nearest.
     is_any_enough: bool,
     with_distance: bool,
+    /// `WITHHASH`.
     with_score: bool,
     with_position: bool,
+    /// Whether the result is written to another key instead of being returned to the client.
     is_stored: bool,
+    /// `STOREDIST`: the stored scores are distances instead of positions.
     stores_distance: bool,
 }
 
@@ -411,6 +424,9 @@ impl GeoQuery {
             self.with_position.then(|| position_reply(point.position)),
         ];
         let mut fields: Vec<_> = fields.into_iter().flatten().collect();
+
+        // The member is charged to the reply's size limit above. Each further field is charged like a
+        // position, which is two doubles.
         for _ in 1..fields.len() {
             budget.charge(2 * size_of::<f64>())?;
         }

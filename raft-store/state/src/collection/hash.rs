@@ -1,4 +1,8 @@
 //! Hash commands.
+//!
+//! Each function receives the hash and the arguments after the key. A missing key is passed as an empty
+//! collection, and a command that fails must change nothing. The `ReplyBudget` limits the size of the
+//! reply: stored data is charged to it before it is returned.
 
 use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
@@ -12,6 +16,12 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `accepts` says when
+/// the arguments need no validation in advance, and `selects` lets a large reply be built in pieces.
+/// `with_seed` makes the proposing node append a random seed to the arguments, so that all replicas pick
+/// the same elements.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     write("hset", WriteFn::Hash(hset), Work::Limited, Growth::Data, Event::Own).accepts(are_pairs),
     write("hmset", WriteFn::Hash(hmset), Work::Limited, Growth::Data, Event::Named("hset"))
@@ -70,6 +80,8 @@ fn hincrby(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Command
     let value = hash.get(field).map_or(Some(0), parse_integer);
     let value = value.ok_or_else(|| redis_error("hash value is not an integer"))?;
     let sum = value.checked_add(by).ok_or(Rejection::Overflow)?;
+
+    // Unlike `Hash::insert`, writing to `fields` keeps the field's expiry time.
     hash.fields.insert(field, sum.to_string().as_bytes());
     Ok(CollectionReply::Int(sum))
 }
@@ -86,6 +98,8 @@ fn hincrbyfloat(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> Co
         Rejection::Overflow => redis_error("increment would produce NaN or Infinity"),
         error => error,
     })?;
+
+    // Unlike `Hash::insert`, writing to `fields` keeps the field's expiry time.
     hash.fields.insert(field, sum.as_bytes());
     Ok(CollectionReply::Bytes(sum.into()))
 }

@@ -8,6 +8,9 @@
 //!
 //! These commands never see a field whose expiry time has passed, because the map removes such fields
 //! first.
+//!
+//! *Group time* is the group's replicated clock, which advances with its log entries. Expiry times are
+//! stored in group time, and `now_ms` is its current value.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +24,10 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `with_group_time`
+/// marks the commands that set or return expiry times.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     write(
         "hexpire",
@@ -122,7 +129,7 @@ fn expiry_and_time(arguments: &[Bytes]) -> Result<ExpiryArguments<'_>, Rejection
     Ok(ExpiryArguments { expiry, others, now_ms: u64::from_le_bytes(*now_ms), wall_ms })
 }
 
-/// `hexpire ttl nx|xx|gt|lt|always field …`
+/// `hexpire expiry nx|xx|gt|lt|always field …`
 fn hexpire(hash: &mut Hash, arguments: &[Bytes], _: &mut ReplyBudget) -> CommandResult {
     let ExpiryArguments { expiry, others, now_ms, .. } = expiry_and_time(arguments)?;
     let (condition, fields) = others.split_first().ok_or_else(syntax_error)?;
@@ -176,6 +183,7 @@ fn get_and_expire(
     let mut deleted = BTreeSet::new();
     let mut values = Vec::with_capacity(fields.len());
     for field in fields {
+        // A field that is named twice counts as already deleted the second time.
         let is_gone = expiry == FieldExpiry::Delete && !deleted.insert(&field[..]);
         values.push(if is_gone { CollectionReply::Null } else { value_of(hash, field, budget)? });
     }

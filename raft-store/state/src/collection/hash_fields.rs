@@ -1,7 +1,8 @@
 //! The hash data structure: fields with values, and the expiry times of those that expire.
 //!
-//! Field expiry times are on the same clock as the expiry time of the entry that contains the hash: group
-//! time in a map, and Unix time in a backup or an RDB file. In a [`Set`](crate::command::Set) they are TTLs.
+//! Field expiry times are in ms, on the same clock as the expiry time of the entry that contains the hash.
+//! In a group's map that is *group time*, the group's replicated clock, and in a backup or an RDB file it
+//! is Unix time. In a [`Set`](crate::command::Set) command they are TTLs.
 
 use std::ops::Deref;
 
@@ -158,6 +159,8 @@ impl Hash {
         let Some(expiry_times) = &self.expiry_times else { return false };
         let scored = &expiry_times.scored;
         match &scored.scores {
+            // List 1 is the score dictionary if there is one. The last list is the fields in the order of
+            // their expiry times.
             Some(scores) if list == 1 => scores.is_valid_from(start),
             _ => {
                 scored.is_valid_from(start)

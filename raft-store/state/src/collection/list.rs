@@ -1,4 +1,8 @@
 //! List commands.
+//!
+//! Each function receives the list and the arguments after the key. A missing key is passed as an empty
+//! collection, and a command that fails must change nothing. The `ReplyBudget` limits the size of the
+//! reply: stored data is charged to it before it is returned.
 
 use std::ops::Range;
 
@@ -16,6 +20,10 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `accepts` says when
+/// the arguments need no validation in advance, and `selects` lets a large reply be built in pieces.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     write("lpush", WriteFn::List(lpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
     write("rpush", WriteFn::List(rpush), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
@@ -236,6 +244,7 @@ fn lpos(list: &PagedList, arguments: &[Bytes], budget: &mut ReplyBudget) -> Comm
     let limit = count.map_or(1, |count| if count == 0 { usize::MAX } else { count });
     let found = positions(list, element, rank < 0, len_max, skipped..skipped.saturating_add(limit), budget);
     for _ in &found {
+        // An index copies no stored data, so only the fixed overhead of a reply element is charged.
         budget.charge(0)?;
     }
 

@@ -5,8 +5,8 @@
 //! table of its type. Replies and error texts match Redis 7.0. Commands are deterministic: they depend only
 //! on the collection and their arguments.
 //!
-//! A small collection is serialised inline in its record. A large one is stored out of line, in pages that
-//! are shared with snapshots.
+//! A small collection is serialised inline in its *record*, the bytes that the map stores for a key. A
+//! large one is stored out of line, in pages that are shared with snapshots.
 
 pub(crate) mod arguments;
 mod combine;
@@ -288,6 +288,8 @@ impl Collection {
         read.expect("collections are validated before they are stored in a page")
     }
 
+    /// Returns the lists in the order in which they are serialised. `parts` returns the same lists in the
+    /// order in which they are sent in chunks.
     fn lists(&self) -> impl Iterator<Item = &PagedList> {
         let (lists, stream_lists) = match self {
             Self::Hash(hash) => {

@@ -241,6 +241,8 @@ impl PagedList {
         let is_beside_huge =
             removed == 0 && pages.get(position.page).is_some_and(|page| page.bytes.len() > PAGE_BYTES_MAX);
         let position = if is_beside_huge {
+            // A page above the size limit has a single item, so `position.item` is 0 before it and 1 after
+            // it.
             let page = position.page + position.item;
             pages.insert(page, ItemPage::new(&[], 0));
             ItemPosition { page, item: 0, ..position }
@@ -421,6 +423,7 @@ impl ItemPage {
 }
 
 impl ItemPosition {
+    /// Returns the position just after the first `runs` runs. `after(0)` is the start of the list.
     fn after(runs: usize) -> Self {
         Self { run: runs, page: 0, item: 0 }
     }
@@ -568,8 +571,11 @@ fn items_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
+/// Splits the first length-prefixed item off `bytes`. Returns it and the rest, or `None` if it is truncated
+/// or malformed.
 #[inline]
 pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    // The fast path: a length below 128 takes one byte.
     if let [len @ ..0x80, rest @ ..] = bytes {
         return rest.split_at_checked(usize::from(*len));
     }
@@ -577,6 +583,8 @@ pub(super) fn split_item(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(len)
 }
 
+/// Splits off a varint of at most five bytes. Each has 7 bits of the number, the lowest first, and its top
+/// bit says that another follows.
 fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut len = 0_usize;
     let mut shift = 0;

@@ -75,6 +75,8 @@ impl Collection {
             // ones, and each expiry time of a hash is checked against the fields.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) => return (0, 0),
         };
+
+        // The last item stays, because the order of the next one is checked against it.
         let count = list.len().saturating_sub(1);
         let before = list.item_bytes();
         list.remove(0..count);

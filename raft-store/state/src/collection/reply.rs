@@ -33,15 +33,16 @@ pub enum CollectionReply {
     Map(Vec<(Self, Self)>),
     /// An ordered list of pairs, such as members with their scores.
     Pairs(Vec<(Self, Self)>),
-    /// The expiry times of hash fields in ms of group time, or Redis's negative code for a field that has
-    /// none.
+    /// The expiry times of hash fields in ms of group time (the group's replicated clock), or Redis's
+    /// negative code for a field that has none or does not exist.
     ExpiryTimes(Vec<i64>),
     /// An error: the command was rejected.
     Rejected(Rejection),
 }
 
 impl CollectionReply {
-    /// Charges stored bytes to the budget, and then copies them into a reply.
+    /// Charges stored bytes to the budget, which limits the size of the reply, and then copies them into a
+    /// reply.
     pub(super) fn copy(bytes: &[u8], budget: &mut ReplyBudget) -> Result<Self, Rejection> {
         budget.charge(bytes.len())?;
         Ok(Self::Bytes(Bytes::copy_from_slice(bytes)))

@@ -20,7 +20,9 @@ pub(super) type Selector = fn(&Collection, &[Bytes]) -> Option<Selection>;
 /// Consecutive elements of one version of a collection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
+    /// The indexes of the elements, in the collection's own order.
     pub(super) indexes: Range<usize>,
+    /// Whether the reply lists them from the last to the first.
     pub(super) is_reversed: bool,
     pub(super) projection: Projection,
 }
@@ -28,8 +30,11 @@ pub struct Selection {
 /// The data of each element that a reply contains. Only hashes and sorted sets have a choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Projection {
+    /// The fields of a hash, or the members of a sorted set.
     Names,
+    /// The values of a hash.
     Values,
+    /// Fields with their values, or members with their scores.
     Pairs,
 }
 
@@ -45,7 +50,8 @@ impl Selection {
 
     /// Returns the next piece of the reply, after the first `skipped` elements. The result is the number of
     /// elements in the piece, and an encoded [`CollectionReply`] of the same type as the whole reply. A
-    /// piece ends with the element that makes it reach [`HEAVY_READ_BYTES`].
+    /// piece ends with the element that makes it reach [`HEAVY_READ_BYTES`], or after
+    /// `RANGE_PIECE_ELEMENTS_MAX` elements.
     pub fn piece(&self, collection: &Collection, skipped: usize) -> (usize, Bytes) {
         let skipped = skipped.min(self.count());
         let count_max = (self.count() - skipped).min(RANGE_PIECE_ELEMENTS_MAX);

@@ -1,4 +1,8 @@
 //! Commands on a single set.
+//!
+//! Each function receives the set, which is a dictionary with empty values, and the arguments after the
+//! key. A missing key is passed as an empty collection, and a command that fails must change nothing. The
+//! `ReplyBudget` limits the size of the reply: stored data is charged to it before it is returned.
 
 use bytes::Bytes;
 use quorate_primitives::integer::parse_integer;
@@ -10,6 +14,12 @@ use super::{CollectionReply, Dict, hash};
 use crate::growth::Growth;
 use crate::reply_budget::ReplyBudget;
 
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `accepts` says when
+/// the arguments need no validation in advance, and `selects` lets a large reply be built in pieces.
+/// `with_seed` makes the proposing node append a random seed to the arguments, so that all replicas pick
+/// the same elements.
 pub(super) const COMMANDS: &[CollectionCommand] = &[
     write("sadd", WriteFn::Set(sadd), Work::Limited, Growth::Data, Event::Own).accepts(|_| true),
     write("srem", WriteFn::Set(srem), Work::Limited, Growth::None, Event::Own),
@@ -26,6 +36,7 @@ pub(super) const COMMANDS: &[CollectionCommand] = &[
 /// The most members of a set with the `intset` encoding, as in Redis.
 const INTEGERS_MAX: usize = 512;
 
+/// Returns whether `OBJECT ENCODING` reports `intset`. This does not affect how the set is stored.
 pub(super) fn is_intset(set: &Dict) -> bool {
     set.len() <= INTEGERS_MAX && set.iter().all(|(member, _)| parse_integer(member).is_some())
 }

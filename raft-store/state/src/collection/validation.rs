@@ -26,6 +26,7 @@ impl Collection {
     /// valid.
     pub(crate) fn check_items(&self, list: usize, start: usize) -> Result<(), DecodeError> {
         match self {
+            // The first list of a hash is its fields, and any further ones store expiry times.
             Self::Hash(hash) if list > 0 => require(
                 hash.are_expiry_times_valid_from(list, start),
                 "hash: an expiry time is malformed, duplicate, out of order or without a field",
@@ -51,6 +52,7 @@ impl Collection {
                 require(is_valid, "sorted set: a member or score is malformed, duplicate or out of order")
             }
 
+            // The lists of a stream are the four tables of its consumer groups, followed by its entries.
             Self::Stream(stream) => match Table::ALL.get(list) {
                 Some(table) => stream.groups.check_rows(*table, start).map_err(DecodeError::Invalid),
                 None => stream.check_entries(start),

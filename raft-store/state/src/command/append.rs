@@ -61,11 +61,17 @@ impl ReplicatedCommand for Append {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
+
+        // Checks that the group owns the key's slot, that the key is no collection, and the condition.
         let current = map.admit_string(at, self.condition)?;
         let content = self.new_content(current)?;
+
+        // The stamp is the entry's version and times.
         let stamp = current.map(|found| found.record.stamp);
         let start = current.map_or(0, |found| found.uncompressed_len());
         let mut edit = ValueEdit::new(current, start + self.suffix.len() as u64, self.len_max)?;
+
+        // This returns the value, already extended to its new length.
         let mut bytes = edit.take(map, at, self.suffix.len())?;
         bytes[start as usize..].copy_from_slice(&self.suffix);
         map.write_value(at, stamp, &content, RecordValue::Owned(bytes.freeze())).map(Reply::Written)

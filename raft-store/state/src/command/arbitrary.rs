@@ -347,7 +347,7 @@ fn store() -> impl Strategy<Value = Command> {
         .prop_map(|(to, sources, query)| Command::Store(Store { to, sources, query }))
 }
 
-/// The wall-clock argument of stream commands.
+/// The wall-clock argument of stream commands: 1 ms, as a little-endian `u64`.
 const TIME: &str = "\u{1}\0\0\0\0\0\0\0";
 
 fn move_element() -> impl Strategy<Value = Command> {
@@ -388,6 +388,8 @@ fn on_stream() -> impl Strategy<Value = Command> {
     })
 }
 
+/// Returns `Get`, or one of the commands with Redis's semantics for strings and keys, such as `SetRange` or
+/// `Rename`.
 fn redis() -> impl Strategy<Value = Command> {
     prop_oneof![
         2 => (key(), prop::sample::select(vec![ValuePart::Full, ValuePart::Metadata]))
@@ -468,6 +470,7 @@ fn decimal() -> impl Strategy<Value = String> {
     prop_oneof![4 => "[-+]?[0-9]{1,3}(\\.[0-9]{0,17})?", 1 => "[-+]?[0-9. x]{0,3}"]
 }
 
+/// Returns one of the basic writes, all of which take a `Condition`.
 fn classic() -> impl Strategy<Value = Command> {
     prop_oneof![
         6 => (key(), stored(), expiry(), condition()).prop_map(

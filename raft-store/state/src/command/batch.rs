@@ -2,6 +2,8 @@
 //! The leader fills a `BatchBuilder`, and every replica decodes the resulting `CommandBatch` when it
 //! applies the entry.
 //!
+//! *Group time* is the group's replicated clock, which advances with its log entries.
+//!
 //! A batch usually combines the *proposals* of several nodes. A proposal is one attempt of a node to
 //! execute some commands. Its *tag* identifies it, so that the group can keep the replies for a node that
 //! loses them.
@@ -27,10 +29,13 @@ const DEFERS_SYNC: u8 = 0x80;
 /// A flag in the version byte: the batch ends with its proposals.
 const HAS_PROPOSALS: u8 = 0x40;
 const PROPOSALS_LEN_BYTES: usize = 4;
+
+// The byte offsets of the header's fields.
 const TIME_OFFSET: usize = 1;
 const WALL_OFFSET: usize = 9;
 const COUNT_OFFSET: usize = 17;
 const HEADER_BYTES: usize = 21;
+/// The space that is reserved for the list of proposals. It is only an estimate.
 const TAGS_BYTES_EXPECTED: usize = 256;
 
 /// A Raft entry's payload: an encoded batch of commands. Cheap to clone; decoded when applied.
@@ -58,7 +63,7 @@ impl CommandBatch {
             return Err(DecodeError::Unknown { what: "command batch format", value: format.into() });
         }
         let entry = Self(bytes);
-        // Every command takes at least one byte, its tag.
+        // Every command takes at least one byte, which identifies its kind.
         if entry.commands_end() < HEADER_BYTES + entry.len() {
             return Err(DecodeError::Invalid("number of commands"));
         }
@@ -169,6 +174,7 @@ pub fn encode_commands<'a>(commands: impl IntoIterator<Item = &'a Command, IntoI
 }
 
 fn estimated_len(command: &Command) -> usize {
+    /// An estimate for all fields other than the keys and the value.
     const FIELDS_BYTES: usize = 40;
     let value = match command {
         Command::Set(set) => set.value.len(),

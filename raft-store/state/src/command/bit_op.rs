@@ -32,7 +32,7 @@ pub struct BitOp {
     pub to: Key,
     /// The keys to read. Their slots belong to the same group.
     pub from: Vec<Key>,
-    /// The maximum length of the result, in bytes, in addition to `VALUE_BYTES_CEILING`.
+    /// The maximum length of the result, in bytes. `VALUE_BYTES_CEILING` also applies.
     pub len_max: u64,
 }
 
@@ -59,6 +59,7 @@ impl ReplicatedCommand for BitOp {
             map.admit(KeyLocation::of(key), Condition::None)?;
         }
 
+        // The sources count against a limit on the command's work, before any of them is decompressed.
         let mut lens = Vec::with_capacity(self.from.len());
         for key in &self.from {
             let found = map.admit_string(KeyLocation::of(key), Condition::None)?;
@@ -75,6 +76,8 @@ impl ReplicatedCommand for BitOp {
         }
 
         check_len(len as u64, self.len_max)?;
+
+        // The request did not contain the result, so its size is limited like that of a reply.
         map.budget.charge_growth(len)?;
         let mut result = vec![0; len];
         if self.operator == BitOperator::And {

@@ -11,7 +11,7 @@ use super::{Access, Condition, Growth, Rejection, ReplicatedCommand, Reply};
 use crate::collection::CollectionReply;
 use crate::map::{KeyLocation, TtlMap};
 
-/// The most bytes that one field touches.
+/// The most bytes that one field touches: 64 bits that do not begin at a byte boundary.
 const FIELD_BYTES_MAX: usize = 9;
 
 /// The position and type of an integer inside a string.
@@ -152,7 +152,7 @@ pub struct EditBitFields {
     pub key: Key,
     /// The subcommands.
     pub ops: Vec<FieldOp>,
-    /// The maximum length of the resulting value, in bytes, in addition to `VALUE_BYTES_CEILING`.
+    /// The maximum length of the resulting value, in bytes. `VALUE_BYTES_CEILING` also applies.
     pub len_max: u64,
 }
 
@@ -174,6 +174,8 @@ impl ReplicatedCommand for EditBitFields {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // Check each width, and charge each subcommand's reply element to the limit on the size of the
+        // reply.
         for op in &self.ops {
             let BitField { bits, is_signed, .. } = op.field();
             if !(1..=BitField::bits_max(is_signed)).contains(&bits) {
@@ -190,6 +192,9 @@ impl ReplicatedCommand for EditBitFields {
         let replies = self.ops.iter().map(|op| op.run(&before, &mut changes)).collect();
         if !changes.is_empty() || len > before.len() as u64 {
             let changed = changes.keys().map(|&index| index..index + 1);
+
+            // The request supplies one number for each subcommand. Growth beyond that is padding, which is
+            // charged like a reply.
             edit.write(map, at, self.ops.len() * size_of::<i64>(), changed, |bytes| {
                 for (&index, &byte) in &changes {
                     bytes[index] = byte;

@@ -39,14 +39,21 @@ impl ReplicatedCommand for OnCollection {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let at = KeyLocation::of(&self.key);
         let found = map.admit(at, Condition::None)?;
+
+        // The stamp is the entry's version and times.
         let stamp = found.map(|found| found.record.stamp);
         let mut after = match &found {
             Some(found) => found.collection().ok_or(Rejection::WrongType)?.into_owned(),
             None => self.call.command.kind().empty(),
         };
 
+        // A large collection is stored in pages outside the key's record. A small one is stored inside it,
+        // and was decoded above.
         let is_large = found.is_some_and(|found| found.record.is_large());
         let call = self.call.at(map.time_ms(), map.wall_ms());
+
+        // The budget limits the size of the reply. It is copied because the map is borrowed while the
+        // command runs.
         let mut budget = map.budget.clone();
         let outcome = match is_large.then(|| map.keyspace.large_collection(at)).flatten() {
             // Modify in place: modifying a clone would copy hundreds of page pointers.

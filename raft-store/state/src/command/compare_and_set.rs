@@ -79,6 +79,9 @@ impl ReplicatedCommand for CompareAndSet {
         let at = KeyLocation::of(&self.set.key);
         let current = map.admit_string(at, self.set.condition)?;
         self.only.check(current)?;
+
+        // The stamp is the entry's version and times. Its `is_lock` marks a probable distributed lock, a
+        // key written with `NX` and an expiry time, and is passed on to the write.
         let stamp = current.map(|found| found.record.stamp);
         self.set.write(at, stamp, stamp.is_some_and(|stamp| stamp.is_lock), map)
     }

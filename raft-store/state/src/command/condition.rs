@@ -18,16 +18,17 @@ pub enum Condition {
     Present,
     /// The key is present with exactly this version: compare-and-set.
     Version(u64),
-    /// The key is absent, and has been absent ever since this revision. Removals are recorded only per
-    /// slot, so the check also fails if another key of the slot was written and removed since then.
+    /// The key is absent, and has been absent ever since this revision, which is a position in the group's
+    /// history. Removals are recorded only per slot, so the check also fails if another key of the slot was
+    /// written and removed since then.
     AbsentSince(Revision),
     /// The key is absent or is a string. A collection is rejected with [`Rejection::WrongType`].
     StringOrAbsent,
     /// The key is absent or is a collection of this type. Any other value is rejected with
     /// [`Rejection::WrongType`].
     CollectionOrAbsent(CollectionKind),
-    /// None of the new value's tags was invalidated since the group had this version. Only `Set` evaluates
-    /// this condition.
+    /// None of the new value's cache tags was invalidated since the group's version counter had this value.
+    /// Only `Set` evaluates this condition.
     TagsSince(u64),
 }
 
@@ -40,6 +41,8 @@ impl Condition {
         tombstone_version: impl FnOnce() -> u64,
     ) -> Result<(), Rejection> {
         let is_met = match self {
+            // Three conditions need more than the version. `TtlMap::admit` checks the types, and `Set`
+            // checks the tags.
             Self::None | Self::StringOrAbsent | Self::CollectionOrAbsent(_) | Self::TagsSince(_) => true,
             Self::Absent => current.is_none(),
             Self::Present => current.is_some(),

@@ -1,4 +1,7 @@
 //! The content type that is stored with each value, so that every protocol can present it correctly.
+//!
+//! *Cache tags* are labels by which a client can invalidate many keys at once. They are unrelated to the
+//! type byte of the encoding, which `Content::tag` returns.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes};
@@ -25,8 +28,8 @@ pub enum Content {
     Compressed(Box<Self>),
     /// The value has cache tags. Contains its content type: octets, JSON, text or another media type.
     Tagged(Box<Self>, Tags),
-    /// A hash, list, set, sorted set or stream. The value bytes are empty. After a partial read, this is an
-    /// empty collection of the same type.
+    /// A hash, list, set, sorted set or stream. The value bytes are empty. After a read that did not ask
+    /// for the whole value, this is an empty collection of the same type.
     Collection(Collection),
     /// A placeholder for a large value that was sent earlier in chunks, and is [staged](super::Stage) in
     /// the group under this ID, with its real content type. The value bytes are empty.
@@ -36,6 +39,7 @@ pub enum Content {
     Staged(TxnId),
 }
 
+// First bytes of an encoded content type. The bytes 0 to 3 are those of `Content::tag`.
 const COMPRESSED: u8 = 4;
 const COLLECTION: u8 = 5;
 const TAGGED: u8 = 6;
@@ -47,9 +51,9 @@ impl Content {
         if let Self::Collection(collection) = self { Some(collection) } else { None }
     }
 
-    /// Rejects an invalid media type or invalid tags. This runs at apply time rather than during decoding.
-    /// If the HTTP or Redis layer lets an invalid one through, the client therefore gets an error, and the
-    /// log stays readable.
+    /// Rejects an invalid media type, invalid tags, or a `Staged` placeholder. This runs at apply time
+    /// rather than during decoding. If the HTTP or Redis layer lets an invalid one through, the client
+    /// therefore gets an error, and the log stays readable.
     pub(crate) fn check(&self) -> Result<(), Rejection> {
         if matches!(self.base(), Self::Staged(_)) || self.tags().is_some_and(|tags| !tags.are_valid()) {
             return Err(Rejection::WrongContent);

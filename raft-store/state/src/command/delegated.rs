@@ -92,6 +92,9 @@ impl ReplicatedCommand for Delegated {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let now_ms = map.time_ms();
+
+        // If a prepared transaction already has a result for a proposal, that proposal's outcome is open
+        // until the transaction finishes.
         if self.results.iter().any(|(tag, _)| map.txns.has_result_of(tag.id)) {
             return Err(Rejection::Locked);
         }
@@ -99,6 +102,8 @@ impl ReplicatedCommand for Delegated {
             return Err(Rejection::Missing);
         }
         let reply = Command::apply(&self.commit, None, map);
+
+        // A commit that succeeds replies with `Many`.
         if let Reply::Many(replies) = &reply {
             let results = self.results.iter().map(|(tag, result)| (tag.id, result.encode(now_ms, replies)));
             match &*self.commit {

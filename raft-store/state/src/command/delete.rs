@@ -29,6 +29,8 @@ impl ReplicatedCommand for Delete {
         if deleted {
             map.keyspace.delete(at);
         } else {
+            // The key does not change, but a client that is fetching it from the cache's origin loses the
+            // right to store it.
             map.keyspace.delete_absent(at);
         }
         Ok(Reply::Deleted { deleted, version: map.version() })
@@ -89,12 +91,16 @@ impl ReplicatedCommand for Flush {
     const KEYED: bool = false;
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // `owned` returns the epoch of the slot assignment, and the slots.
         if !self.slots.without(map.owned().1).is_empty() {
             return Err(Rejection::NotOwner);
         }
         let own = map.owned().1.clone();
         let slots = if self.slots.is_empty() { &own } else { &self.slots };
         flush(self.namespace, slots, &mut map.keyspace, &mut map.txns);
+
+        // Also revoke the namespace's fill leases, the rights to fetch a missing key from the cache's
+        // origin. They are stored in an internal namespace whose ID has the `FILL_LEASES` bit.
         if let Some(namespace) = self.namespace {
             flush(Some(namespace | FILL_LEASES), slots, &mut map.keyspace, &mut map.txns);
         }

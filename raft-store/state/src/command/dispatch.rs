@@ -63,7 +63,8 @@ pub(super) trait ReplicatedCommand: CommandCodec {
         0
     }
 
-    /// Applies the command at the map's group time. A rejected command changes nothing at all.
+    /// Applies the command at the map's group time, which is the group's replicated clock. A rejected
+    /// command changes nothing at all.
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection>;
 
     /// Like [`Self::apply`]. `at` is the precomputed location of the first key, if the caller has it.
@@ -177,6 +178,7 @@ macro_rules! commands {
                 }
             }
 
+            /// Decodes a command. With `keyed`, only a kind that may be nested is accepted.
             fn read_any(input: &mut Decoder, keyed: bool) -> Result<Self, DecodeError> {
                 match input.u8()? {
                     $(tag if tag == <$kind as ReplicatedCommand>::TAG && (<$kind as ReplicatedCommand>::KEYED || !keyed) => {

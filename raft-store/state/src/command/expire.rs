@@ -3,6 +3,8 @@
 //!
 //! Changing a key's expiry time preserves its value, creation time and modification time. The version always
 //! increases, so that one ETag never refers to two different expiry times.
+//!
+//! *Group time* is the group's replicated clock, which advances with its log entries.
 
 use quorate_primitives::key::Key;
 use serde::{Deserialize, Serialize};

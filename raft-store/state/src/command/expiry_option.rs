@@ -1,4 +1,5 @@
-//! The expiry option of a write. Expiry times derive from group time, never from a local clock.
+//! The expiry option of a write. Expiry times derive from *group time*, the replicated clock that advances
+//! with a group's log entries, and never from a local clock.
 
 use quorate_primitives::limits::EXPIRY_TIME_MS_MAX;
 use serde::{Deserialize, Serialize};
@@ -13,8 +14,8 @@ pub enum Expiry {
     Never,
     /// The key expires this many milliseconds of group time after the command is applied.
     AfterMs(u64),
-    /// Like `AfterMs`, but shortened by the namespace's TTL jitter. A conditional command gets no jitter,
-    /// because its key may be a lock.
+    /// Like `AfterMs`, but shortened by the namespace's TTL jitter, so that keys that are written together
+    /// do not all expire together. A conditional command gets no jitter, because its key may be a lock.
     JitteredMs(u64),
     /// The key's current expiry time, if any. A new key gets that of [`Expiry::Default`].
     Keep,

@@ -28,6 +28,7 @@ pub struct Fill {
     key: Key,
     /// The key under which the fill lease is stored. It is derived from `key`, so it is not encoded.
     lease: Key,
+    /// The fill token. A marker may have none, and then replaces any current lease.
     token: Option<u64>,
     /// Writes either a value to `key` or a marker to `lease`. It is boxed so that this command does not
     /// enlarge every [`Command`].
@@ -40,6 +41,8 @@ impl Fill {
 
     /// Returns the command that stores a value which was fetched under this fill token.
     pub fn value(set: Set, token: u64) -> Self {
+        // A token is a value of the group's version counter, so it also says since when the tags must not
+        // have been invalidated.
         let set = Box::new(Set { condition: Condition::TagsSince(token), ..set });
         Self { key: set.key.clone(), lease: set.key.fill_lease(), token: Some(token), set }
     }
@@ -81,6 +84,8 @@ impl ReplicatedCommand for Fill {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         admit_lease(map, &self.lease, self.token)?;
         let set = Command::Set(Set::clone(&self.set));
+
+        // If the write goes to the lease's key, it stores a marker.
         if self.set.key == self.lease {
             let is_outdated = map
                 .invalidations
@@ -136,8 +141,8 @@ pub struct RenewFillLease {
 }
 
 impl RenewFillLease {
-    /// Returns the command that gives a key's fill lease `ttl_ms` of group time from now on. 0 releases the
-    /// lease.
+    /// Returns the command that gives a key's fill lease `ttl_ms` from now on, by the group's replicated
+    /// clock. 0 releases the lease.
     pub fn new(key: Key, token: u64, ttl_ms: u64) -> Self {
         Self { lease: key.fill_lease(), key, token, ttl_ms }
     }
@@ -179,6 +184,9 @@ impl ReplicatedCommand for RenewFillLease {
 fn admit_lease(map: &TtlMap, lease: &Key, token: Option<u64>) -> Result<(), Rejection> {
     let found = map.admit(KeyLocation::of(lease), Condition::None)?;
     let current = found.as_ref().and_then(fill_token);
+
+    // `mutant!` is a deliberate bug that tests switch on to prove that they detect it. It is false
+    // otherwise.
     if token.is_none() || current == token || (mutant!(TrustFences) && found.is_some()) {
         Ok(())
     } else {

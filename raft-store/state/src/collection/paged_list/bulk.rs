@@ -142,6 +142,8 @@ impl Editor<'_> {
             self.edit_page(page);
         }
         self.end_pages();
+
+        // Fewer pages stay pending, so that they can share a run with the following ones.
         if self.pages.len() > RUN_PAGES_MAX / 2 {
             self.end_run();
         }
@@ -177,12 +179,14 @@ impl Editor<'_> {
         }
     }
 
+    /// Moves the `packed` items into pages.
     fn end_pages(&mut self) {
         self.bytes += self.packed.len();
         self.pages.extend(split_evenly(&self.packed));
         self.packed.clear();
     }
 
+    /// Moves all pending items and pages into runs.
     fn end_run(&mut self) {
         self.end_pages();
         let all = 0..self.pages.len();

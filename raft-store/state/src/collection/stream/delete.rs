@@ -1,6 +1,8 @@
 //! `XDELEX` and `XACKDEL`: delete stream entries, and control what happens to their references in consumer
 //! groups. A *reference* is an item in a group's pending entries list: the entry was delivered, but is not
 //! acknowledged yet.
+//!
+//! The `ReplyBudget` limits the size of the reply. `charge(0)` charges the fixed overhead of one element.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -161,6 +163,7 @@ fn effects(
             continue;
         }
 
+        // Iterate over the smaller of the two: the group's pending entries, or the IDs.
         let candidates: Vec<StreamId> = if group.pending_len() < ids.len() {
             group.pending_from(StreamId::ZERO).map(|entry| entry.id).collect()
         } else {

@@ -1,4 +1,8 @@
 //! Stream commands that add, remove and read entries, without consumer groups.
+//!
+//! The functions receive a missing key as a stream with `is_absent` set, and must change nothing if they
+//! fail. The `ReplyBudget` limits the size of the reply: stored data is charged to it before it is
+//! returned.
 
 use std::ops::Range;
 
@@ -17,8 +21,13 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The command table. `xread` reads one of the streams of an `XREAD`. `xlast` is an internal command that
-/// returns the last generated ID.
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `with_wall_clock`
+/// makes the proposing node append its Unix time in ms to the arguments. `checks_type_first` says when an
+/// error for the key's type precedes errors in the arguments. `selects` lets a large reply be built in
+/// pieces. `xread` reads one of the streams of an `XREAD`. `xlast` is an internal command that returns the
+/// last generated ID.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     write("xadd", WriteFn::Stream(xadd), Work::Limited, Growth::Data, Event::Own).with_wall_clock(),
     write("xdel", WriteFn::Stream(xdel), Work::Limited, Growth::None, Event::Own),
@@ -151,11 +160,13 @@ impl NewId {
 #[derive(Debug, Default)]
 struct TrimOptions {
     strategy: Option<TrimStrategy>,
+    /// Whether `~` was given. It only permits `LIMIT`: trimming is exact either way.
     is_approximate: bool,
     /// The most entries to remove; 0 means no limit.
     limit: Option<usize>,
     /// Whether `NOMKSTREAM` was given, so that `XADD` does not create a missing stream.
     must_exist: bool,
+    /// `KEEPREF`, `DELREF` or `ACKED`: what happens to entries that are pending in a consumer group.
     policy: Option<Policy>,
 }
 
@@ -325,7 +336,8 @@ fn xrevrange(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget
     range(stream, arguments, true, budget)
 }
 
-/// Returns up to `count` entries after an ID. A count of 0 means no limit.
+/// Returns up to `count` entries after an ID, or the last entry if the ID is `+`. A count of 0 means no
+/// limit.
 fn xread(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget) -> CommandResult {
     let [after, count] = exactly(arguments)?;
     let first = if after == "+" {

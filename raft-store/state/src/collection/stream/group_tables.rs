@@ -205,7 +205,7 @@ impl GroupTables {
         groups
     }
 
-    /// Adds a group. Returns `None` if it exists.
+    /// Adds a group. Returns `None` if it exists, or if another group's name has the same hash.
     pub(crate) fn create(&mut self, name: &[u8], last_delivered: StreamId) -> Option<ConsumerGroupId> {
         let group = ConsumerGroupId::of(name);
         let index = self.find(Table::Groups, RowKey::group(group)).err()?;

@@ -1,4 +1,8 @@
 //! Consumer group commands for streams.
+//!
+//! The functions receive a missing key as a stream with `is_absent` set, and must change nothing if they
+//! fail. The `ReplyBudget` limits the size of the reply: stored data is charged to it before it is
+//! returned.
 
 use bytes::Bytes;
 
@@ -16,7 +20,12 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
-/// The command table. `xreadgroup` reads one of the streams of an `XREADGROUP`.
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `with_wall_clock`
+/// makes the proposing node append its Unix time in ms to the arguments. `checks_type_first` says when an
+/// error for the key's type precedes errors in the arguments. `xreadgroup` reads one of the streams of an
+/// `XREADGROUP`.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     write("xgroup", WriteFn::Stream(xgroup), Work::Limited, Growth::Data, Event::ByArguments(xgroup_events))
         .checks_type_first(has_valid_options)
@@ -262,10 +271,15 @@ fn xack(stream: &mut EntryStream, arguments: &[Bytes], _: &mut ReplyBudget) -> C
 /// The options of `XCLAIM`.
 #[derive(Debug, Default)]
 struct ClaimOptions {
+    /// The Unix time to record as that of the delivery (`IDLE` or `TIME`). `None` means now.
     delivered_ms: Option<u64>,
+    /// `RETRYCOUNT`.
     delivery_count: Option<u64>,
+    /// `FORCE`: an entry that is not pending is claimed too.
     is_forced: bool,
+    /// `JUSTID`: the reply has no fields, and the delivery count does not increase.
     only_ids: bool,
+    /// `LASTID`: the group's last delivered ID is raised to this.
     last: Option<StreamId>,
 }
 
@@ -337,6 +351,7 @@ fn xclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyBudge
 struct Claims<'a> {
     consumer: &'a [u8],
     now_ms: u64,
+    /// A pending entry is claimed only if its last delivery was at least this long ago.
     idle_ms: u64,
     options: ClaimOptions,
     changes: PendingChanges<'a>,
@@ -403,6 +418,7 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let idle_ms = u64::try_from(idle).unwrap_or(0);
     let start = parse_id_range(start, b"+")?.0;
 
+    // Redis's default `COUNT`.
     let mut count = 100;
     let mut options = ClaimOptions::default();
     let mut rest = rest;
@@ -427,6 +443,9 @@ fn xautoclaim(stream: &mut EntryStream, arguments: &[Bytes], budget: &mut ReplyB
     let mut next = StreamId::ZERO;
     let mut claimed = Vec::new();
     let mut deleted = Vec::new();
+
+    // Replace the estimate of this command's work, a pass over the whole stream, with a fixed amount for
+    // each pending entry that it really scans.
     budget.record_work(0);
     for (scanned, entry) in group.pending_from(start).enumerate() {
         budget.record_work(PENDING_REPLY_BYTES);
@@ -455,6 +474,7 @@ fn xpending(stream: &EntryStream, arguments: &[Bytes], budget: &mut ReplyBudget)
     let [name, rest @ ..] = arguments else { return Err(syntax_error()) };
     let (idle_ms, rest) = match rest {
         [] => return pending_summary(stream.group(name)?, budget),
+        // The extended form is `[IDLE ms] start end count [consumer]`.
         _ if !(3..=6).contains(&rest.len()) => return Err(syntax_error()),
         [option, idle, rest @ ..] if is_keyword(option, "idle") => {
             (u64::try_from(integer(idle)?).unwrap_or(0), rest)

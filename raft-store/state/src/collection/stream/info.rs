@@ -1,4 +1,7 @@
 //! `XINFO`: introspection of streams, consumer groups and consumers.
+//!
+//! The `ReplyBudget` limits the size of the reply. The node that received the command appends its Unix time
+//! in ms to the arguments, from which the idle times are computed.
 
 use bytes::Bytes;
 
@@ -116,8 +119,8 @@ fn lag(stream: &EntryStream, group: ConsumerGroup<'_>) -> usize {
     group.last_delivered.next().map_or(0, |next| stream.len() - stream.index_of(next))
 }
 
-/// Returns the number of entries added up to the group's last delivered ID. It is unknown (null) once a later
-/// entry was deleted.
+/// Returns the number of entries added up to the group's last delivered ID. It is null if there are none,
+/// and once a later entry was deleted, which makes it unknown.
 fn entries_read(stream: &EntryStream, group: ConsumerGroup<'_>) -> CollectionReply {
     let read = stream.entries_added.saturating_sub(lag(stream, group) as u64);
     if read > 0 && stream.max_deleted_id <= group.last_delivered {

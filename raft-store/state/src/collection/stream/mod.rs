@@ -62,10 +62,12 @@ impl StreamId {
         }
     }
 
+    /// Encodes the ID in big-endian order, so that the bytes sort like the IDs.
     pub(crate) fn to_bytes(self) -> [u8; ID_BYTES] {
         (u128::from(self.ms) << 64 | u128::from(self.seq)).to_be_bytes()
     }
 
+    /// Decodes the ID with which a stored item begins.
     pub(crate) fn from_item(item: &[u8]) -> Self {
         let number = u128::from_be_bytes(item.first_chunk().copied().unwrap_or_default());
         Self { ms: (number >> 64) as u64, seq: number as u64 }
@@ -83,9 +85,11 @@ impl fmt::Display for StreamId {
 pub struct EntryStream {
     /// Each item is an ID followed by the fields and values, serialised as a nested [`PagedList`].
     pub(super) entries: PagedList,
+    /// The ID that a new entry must exceed: the last one added, unless `XSETID` has changed it.
     pub(crate) last_id: StreamId,
-    /// The largest id that `XDEL` deleted. Trimming does not count.
+    /// The largest ID that `XDEL`, `XDELEX` or `XACKDEL` has deleted. Trimming does not count.
     pub(crate) max_deleted_id: StreamId,
+    /// The number of entries ever added, including those that were removed since.
     pub(crate) entries_added: u64,
     pub(crate) groups: GroupTables,
     /// Whether this value stands in for a key that does not exist. Unlike the other types, a stream exists

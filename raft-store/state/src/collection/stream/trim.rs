@@ -53,6 +53,9 @@ fn trim_acknowledged(
         budget.charge(0)?;
         end = end.min(group.last_delivered.next().map_or(end, |unread| stream.index_of(unread)));
     }
+
+    // Each entry that must be kept extends the range by one, until `count` entries can be removed or `end`
+    // is reached.
     let mut visited = 0;
     let mut kept = BTreeSet::new();
     loop {

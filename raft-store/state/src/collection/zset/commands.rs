@@ -1,4 +1,8 @@
 //! Commands on a single sorted set.
+//!
+//! Each function receives the sorted set and the arguments after the key. A missing key is passed as an
+//! empty collection, and a command that fails must change nothing. The `ReplyBudget` limits the size of the
+//! reply: stored data is charged to it before it is returned.
 
 use std::ops::Range;
 
@@ -18,6 +22,12 @@ use crate::growth::Growth;
 use crate::rejection::Rejection;
 use crate::reply_budget::ReplyBudget;
 
+/// The command table. Each row has a command's name, its function and its `Work`, which is the processing
+/// that it needs beyond the elements that it receives, returns or removes. A write also has its `Growth`,
+/// which decides whether a node with full memory accepts it, and its keyspace event. `accepts` says when
+/// the arguments need no validation in advance, and `selects` lets a large reply be built in pieces.
+/// `with_seed` makes the proposing node append a random seed to the arguments, so that all replicas pick
+/// the same elements.
 pub(crate) const COMMANDS: &[CollectionCommand] = &[
     write("zadd", WriteFn::Zset(zadd), Work::Limited, Growth::Data, Event::Own).accepts(are_scores_valid),
     write("zincrby", WriteFn::Zset(zincrby), Work::Limited, Growth::Data, Event::Named("zincr")),
@@ -321,10 +331,12 @@ impl ScoreBound {
         Ok(Self { score, is_exclusive })
     }
 
+    /// Returns whether `score` is too low for a range with this minimum.
     fn is_above(&self, score: f64) -> bool {
         score < self.score || self.is_exclusive && score == self.score
     }
 
+    /// Returns whether `score` is too high for a range with this maximum.
     fn is_below(&self, score: f64) -> bool {
         score > self.score || self.is_exclusive && score == self.score
     }
@@ -348,6 +360,7 @@ impl<'a> LexBound<'a> {
         }
     }
 
+    /// Returns whether `other` is too low for a range with this minimum.
     fn is_above(&self, other: &[u8]) -> bool {
         match self {
             Self::First => false,
@@ -356,6 +369,7 @@ impl<'a> LexBound<'a> {
         }
     }
 
+    /// Returns whether `other` is too high for a range with this maximum.
     fn is_below(&self, other: &[u8]) -> bool {
         match self {
             Self::First => true,
@@ -467,6 +481,8 @@ fn range(
     RangeQuery::parse(options, by, is_reversed, is_zrange)?.execute(set, first, last, budget)
 }
 
+/// Finds the members that `range` would return, without copying them. Returns `None` if the arguments are
+/// invalid.
 fn select_range(
     collection: &Collection,
     arguments: &[Bytes],

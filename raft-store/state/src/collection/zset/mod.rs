@@ -10,8 +10,9 @@ use super::paged_list::bulk::{BULK_CHANGES_MIN, SearchResult};
 use super::validation::are_distinct;
 
 const SCORE_BYTES: usize = size_of::<f64>();
-/// A set with more members, or with a longer member, gets a score dictionary. Redis uses the same limits.
+/// A set with more members gets a score dictionary. Redis has the same limits.
 const SMALL_COUNT_MAX: usize = 128;
+/// A member with more bytes also gives its set a score dictionary.
 const SMALL_BYTES_MAX: usize = 64;
 
 /// If more than 1/N of the members are removed, the score dictionary is scanned once instead of being
@@ -143,6 +144,8 @@ impl SortedSet {
     }
 
     fn find(&self, item: &[u8]) -> SearchResult<'_> {
+        // The first four bytes of the encoded score. Each page caches them for its first item, which speeds
+        // up the search.
         let prefix_of = |item: &[u8]| item.first_chunk().map_or(0, |score| u32::from_be_bytes(*score));
         self.order.search(prefix_of(item), prefix_of, |other| other.cmp(item))
     }
