@@ -30,6 +30,7 @@ pub(crate) fn begin(config: &Config, file: &mut IdentityFile) -> LeaseTerms {
         && let Err(error) = file.set_lease_ms(own_ms)
     {
         tracing::warn!("failed to save the longer lease: {error:#}");
+
         promised_ms = earlier_ms;
     }
 

@@ -37,10 +37,11 @@ pub const CHANGE_LOCK_WAIT: Duration = Duration::from_millis(500);
 /// How often the progress of a new replica is recorded in its operation.
 pub const TRANSFER_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a consistency check waits for a replica to apply its entry.
+/// How long a consistency check, which compares the replicas of a group, waits for a replica to apply the
+/// check's log entry.
 pub const VERIFY_APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a consistency check queries a replica for its digests.
+/// How often a consistency check queries a replica for its digests (hashes of its state).
 pub const VERIFY_POLL: Duration = Duration::from_millis(100);
 
 /// How often the leader of the meta group checks whether a consistency check is due.
@@ -167,7 +168,8 @@ pub const FOLLOWERS_WAIT: Duration = Duration::from_secs(1);
 /// The pause before a leader that did not report its followers is queried again.
 pub const FOLLOWERS_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a node checks whether the Sentinel master must be replaced, if no event prompts it earlier.
+/// How often a node checks whether the Sentinel master (the node to which Redis Sentinel clients are
+/// directed) must be replaced, if no event prompts it earlier.
 pub const SENTINEL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the Sentinel master may be unready before it hands the role to a ready node.
@@ -196,7 +198,7 @@ pub const LAG_PROBED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(2);
 /// as down. A node that has just started catches up sooner.
 pub const LAG_FAILED_AFTER: Duration = REPORT_INTERVAL.saturating_mul(4);
 
-/// How often a learner may catch up and fall behind again before its promotion fails.
+/// Maximum attempts to promote a learner that catches up and then falls behind again.
 pub const PROMOTION_ATTEMPTS_MAX: usize = 5;
 
 /// How often a node checks the availability of the groups while one is unavailable. Otherwise it uses
@@ -259,8 +261,9 @@ pub const SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// Maximum time that a flapping node must be up before it gets replicas and leaderships.
 pub const SETTLED_AFTER_MAX: Duration = Duration::from_secs(300);
 
-/// Nodes that join within this many ms of each other count as one step when groups are added. It must stay
-/// well below the 30 seconds after which `quorate rebalance` gives up for lack of progress.
+/// How long no node must have come up or gone down before groups are added, in ms, so that nodes which join
+/// in a row count as one growth. It must stay well below the 30 seconds after which `quorate rebalance`
+/// gives up for lack of progress.
 pub const JOIN_WINDOW_MS: u64 = 20_000;
 
 /// How long a node failure counts towards flap detection.
@@ -276,6 +279,8 @@ pub const MIGRATION_STEP_BYTES: u64 = 8 << 20;
 /// Returns the bytes migrated in one step while there are no client writes, for a node with this
 /// `memory-max`. Larger steps are faster, because each step costs about ten sequential log entries.
 pub(crate) fn migration_idle_step_bytes(memory_max: u64) -> u64 {
+    // The upper bound keeps a step below the amount of memory that migrated slots leave for reuse, instead
+    // of releasing it to the OS.
     (memory_max / 16)
         .clamp(MIGRATION_STEP_BYTES, quorate_primitives::limits::FREED_FOR_REUSE_BYTES - MIGRATION_STEP_BYTES)
 }
@@ -306,8 +311,8 @@ pub const MIGRATION_THROTTLE_FACTOR: u32 = 6;
 /// the disk.
 pub const MIGRATION_THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Maximum number of dirty keys (keys written since they were copied) at which the source group stops
-/// writes for the cut-over.
+/// Maximum number of dirty keys (keys written since they were copied) at which a migration proceeds to the
+/// cut-over, in which the source group stops serving the slots and hands them over.
 pub const MIGRATION_DIRTY_KEYS_MAX: usize = 64;
 
 /// Maximum passes of copying dirty keys before the cut-over, however many remain.
@@ -333,7 +338,8 @@ pub const MIGRATION_SHORT_TTL_MS: u64 = 600_000;
 /// Delay before a failed migration step is retried.
 pub const MIGRATION_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// How often a backup renews the checkpoints of the groups that it is not reading.
+/// How often a backup renews the checkpoints (the copy-on-write views from which it reads) of the groups
+/// that it is not reading at the moment.
 pub const CHECKPOINT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Number of backup pages that are read ahead of the client.
@@ -366,7 +372,8 @@ pub const BACKUP_PAUSE_MIN: Duration = Duration::from_millis(250);
 pub const BACKUP_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause before a starting node tries again to apply the changes of its configuration.
 pub const CONFIGURED_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A request with an idempotency key can state the cluster time until which it is valid. Once that time has
-/// passed, the meta group's log may lag behind it by at most this many ms. Otherwise the cluster time could
-/// resume from an earlier value after a restart, and the data groups would refuse every stated time.
+/// A request with an idempotency key can state the cluster time (the replicated clock of the meta group)
+/// until which it is valid. Once that time has passed, the meta group's log may lag behind it by at most
+/// this many ms. Otherwise the cluster time could resume from an earlier value after a restart, and the
+/// data groups would refuse every stated time.
 pub(crate) const CLUSTER_TIME_LAG_MS_MAX: u64 = 2_000;

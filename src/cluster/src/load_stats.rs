@@ -8,9 +8,11 @@ use quorate_primitives::GroupId;
 use crate::admin_requests::LedGroup;
 use crate::placement::GroupLoad;
 
-/// Operation counts of groups, per history period.
+/// The reads and writes of groups, counted per period of the metrics history (`HISTORY_PERIOD`). Every node
+/// counts for the groups that it leads, and the rebalancer collects the leaders' reports.
 #[derive(Debug, Default)]
 pub(crate) struct GroupLoads {
+    /// The counts of the groups that this node leads.
     led: Mutex<BTreeMap<GroupId, OperationCount>>,
     /// The load last reported by each group's leader.
     known: Mutex<BTreeMap<GroupId, GroupLoad>>,

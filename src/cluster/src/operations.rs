@@ -27,7 +27,7 @@ pub struct Operations {
     metadata: Arc<MetadataStore>,
     /// Prefix of the ids of operations started by this process.
     run_id: String,
-    /// The last heartbeat of each running admin operation, and when this node saw it.
+    /// For each running operation, by id: its last `updated_ms`, and when this node first saw that value.
     seen: Mutex<BTreeMap<String, (u64, Instant)>>,
     /// The tasks of the operations that this node executes.
     tasks: Mutex<Vec<AbortHandle>>,
@@ -147,6 +147,8 @@ impl Operations {
                 operation.state = OperationState::Failed;
                 "cancelled".clone_into(&mut operation.detail);
                 let cancelled = operation.clone();
+
+                // Otherwise the rebalancer could start the next migration at once.
                 metadata.slot_migration_paused = true;
                 Ok(MetadataChange::Write(cancelled))
             })

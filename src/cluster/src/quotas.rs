@@ -20,6 +20,7 @@ use crate::admin::AdminClient;
 use crate::admin_requests::AdminRequest;
 use crate::limits::RECONCILE_INTERVAL;
 
+/// The background tasks that keep the local groups within their limits.
 pub(crate) struct Quotas {
     pub(crate) node: Node,
     pub(crate) storage: Arc<Storage>,
@@ -29,6 +30,8 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
+    /// Background task that applies the limits in the cluster metadata. A change of the metadata or of the
+    /// memory limits restarts its iteration.
     pub(crate) async fn enforce(self: Arc<Self>) {
         let mut changed = self.metadata.subscribe();
         let mut limits_changed = self.storage.memory_limits_changed.subscribe();
@@ -73,7 +76,7 @@ impl Quotas {
         }
     }
 
-    /// Background task that frees the memory of invalidated keys.
+    /// Background task that frees the memory of keys that were invalidated by a tag.
     pub(crate) async fn remove_invalidated(self: Arc<Self>) {
         loop {
             let groups: Vec<_> = self.storage.data_groups().collect();
@@ -82,8 +85,8 @@ impl Quotas {
         }
     }
 
-    /// On the leader, evicts idle keys. On a follower, reports local reads to the leader so that those keys
-    /// do not count as idle.
+    /// On the leader, evicts idle keys: those that no client has used for their idle TTL. On a follower,
+    /// reports local reads to the leader so that those keys do not count as idle.
     async fn report_reads(&self, group: &Arc<Group>) {
         let report = group.quotas().evict_idle().await;
         if report.is_empty() {

@@ -43,6 +43,7 @@ use crate::operations::Operations;
 use crate::placement::manual_changes::undoes_slot_move;
 use crate::placement::{MetaGroup, Move, NodeTrust, PlacedGroup, PlacedNode, Placement, Uptime, groups_for};
 
+// The reasons that operations and plans show. A running operation is also recognized by its reason.
 const UNEVEN_SLOTS: &str = "some groups have far more slots than others";
 const MORE_NODES: &str = "the cluster has grown, and needs more groups to give its nodes equal shares";
 const PAUSE_REMEDY: &str = r#"send {"paused":true} to PUT /v1/cluster/rebalance (`quorate rebalance pause`)"#;
@@ -115,6 +116,7 @@ impl Rebalancer {
         }
     }
 
+    /// Background task that rebalances while this node leads the meta group.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pause = REBALANCE_INTERVAL;
         let mut balanced = None;
@@ -233,7 +235,8 @@ impl Rebalancer {
     }
 
     /// Returns the number of nodes for which the cluster should now be sized, if it has grown. Waits until
-    /// all nodes that are up have settled, so that each of them is counted.
+    /// all nodes that are up have settled (have been up long enough to get replicas), so that each of them
+    /// is counted.
     fn grown_nodes(
         &self,
         metadata: &ClusterMetadata,
@@ -333,6 +336,8 @@ impl Rebalancer {
         }
     }
 
+    /// Classifies the nodes for placement. Only a `Stable` node gets replicas and leaderships. A `Suspect`
+    /// node keeps its replicas, and a `Lost` or `Replaced` node loses them.
     pub(crate) fn placed_nodes(
         &self,
         metadata: &ClusterMetadata,
@@ -341,7 +346,8 @@ impl Rebalancer {
         let uptimes = self.uptimes.lock();
         let now_ms = boot_ms();
 
-        // A leader with impaired links steps down, so moving a leadership to its node would make it flap.
+        // A leader with impaired links (far slower to the voters than those of another voter) steps down,
+        // so moving a leadership to its node would make it flap.
         let connectivity = self.storage.transport.connectivity();
         let is_impaired = |node: NodeId| {
             let mut groups = metadata.groups.values().filter(|voters| voters.contains(&node));
@@ -394,6 +400,8 @@ impl Rebalancer {
             // The group is in the middle of an election or a membership change, or the plan is stale.
             Err(error) if is_transient(&error) => {}
             Err(error) => {
+                // Record the refusal as a failed operation. `recent_failures` then keeps the group's
+                // replicas in place for a while.
                 let refused = self.operations.create(change.kind(), Some(group), Some(node));
                 self.operations.finish(Operation { reason: Some(reason), ..refused }, Err(error)).await;
             }
@@ -516,7 +524,7 @@ impl Rebalancer {
         })
     }
 
-    /// Marks a node as drained, or clears the mark.
+    /// Marks a node as drained, so that the rebalancer moves all replicas off it, or clears the mark.
     ///
     /// # Errors
     /// `unknown-node`, or `conflict` for a drain while rebalancing is paused or too few other working nodes
@@ -554,6 +562,8 @@ impl Rebalancer {
         let mut usable = BTreeSet::new();
         for (node, report) in reports {
             // A node that has only just joined has no measured links yet, so this node's own route decides.
+            // `Route::Reverse` means that new connections to that node fail, so that it has to open them
+            // itself.
             let route = self.storage.transport.links().get(&node).map(|link| link.route);
             let has_replicas = metadata.groups.values().any(|voters| voters.contains(&node));
             let is_hidden = route == Some(Route::Reverse)
@@ -695,8 +705,8 @@ fn would_recur(error: &Error) -> bool {
     !is_transient(error) && error.outcome != Some(Outcome::Unknown)
 }
 
-/// Returns the rebalancer's operations that failed within [`REBALANCE_PAUSE`] and would fail again. An
-/// operation that failed because its node stopped has no `error`, and is left out.
+/// Returns the rebalancer's operations (those with a `reason`) that failed within [`REBALANCE_PAUSE`] and
+/// would fail again. An operation that failed because its node stopped has no `error`, and is left out.
 fn recent_failures(metadata: &ClusterMetadata, now_ms: u64) -> impl Iterator<Item = &Operation> {
     metadata.operations.iter().filter(move |operation| {
         let is_recent = u128::from(now_ms.abs_diff(operation.updated_ms)) < REBALANCE_PAUSE.as_millis();

@@ -28,6 +28,7 @@ use crate::placement::{MetaGroup, NodeTrust, VoteChange};
 use crate::rebalance::Rebalancer;
 use crate::reconcile_failures::{FailureStreak, Failures};
 
+/// Runs the reconciliation loop, on every node.
 pub(crate) struct Reconciler {
     pub(crate) storage: Arc<Storage>,
     pub(crate) metadata: Arc<MetadataStore>,
@@ -101,7 +102,9 @@ impl Reconciler {
         let outdated = |group: &Arc<Group>| {
             let leads = group.leads();
             let map = group.map().read();
-            // A group must not serve keys before it knows their namespaces.
+            // A slot epoch (`owned().0`) of 0 means that no slots were ever assigned, and a namespace epoch
+            // of 0 that no namespaces were set. A group must not serve keys before it knows their
+            // namespaces.
             leads && map.owned().0 == 0 && map.namespaces().epochs.latest() > 0
         };
         let groups = self.storage.data_groups().filter(outdated);
@@ -155,6 +158,7 @@ impl Reconciler {
             return self.remove_from_meta_group(meta, gone, voters.contains(&gone), failures).await;
         }
 
+        // A node that was registered but has never started has no `store`, the id of its data directory.
         let started = |node: &&NodeId| metadata.nodes[node].store.is_some();
         if let Some(&node) = metadata.nodes.keys().filter(started).find(|node| !known(node)) {
             tracing::info!(node, "adding a node to the meta group");
@@ -196,6 +200,8 @@ impl Reconciler {
         failures: &Failures,
     ) {
         if !metadata.rebalances {
+            // A suspect voter is not demoted, and the voters are not spread over zones while one is
+            // suspect. So this leaves only the promotions of missing voters.
             for node in placed.nodes.values_mut() {
                 node.trust = NodeTrust::Suspect;
             }

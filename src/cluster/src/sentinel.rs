@@ -80,8 +80,9 @@ pub struct Sentinel {
     admin: Arc<AdminClient>,
     status: Arc<Status>,
     started_at: Instant,
+    /// Set by `resign`. This node then reports itself as stopping, so that it is not chosen again.
     has_resigned: AtomicBool,
-    /// The master, if its links are impaired, and since when.
+    /// The master, if its links are impaired (far slower than those of another voter), and since when.
     impaired: Mutex<Option<(NodeId, Instant)>>,
 }
 

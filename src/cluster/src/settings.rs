@@ -40,8 +40,12 @@ pub enum TinyMemory {
 
 /// One validated change.
 enum Change {
+    /// A setting that overrides each node's own configuration, with its new text, or `None` to end the
+    /// override.
     Node(&'static str, Option<String>),
+    /// The eviction policy of the default namespace.
     Eviction(EvictionPolicy),
+    /// The keyspace events of the default namespace, or `None` to reset them.
     Events(Option<KeyspaceEventFlags>),
 }
 

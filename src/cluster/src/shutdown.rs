@@ -60,8 +60,9 @@ async fn transfer_leaderships(storage: &Storage, admin: &AdminClient, deadline: 
 }
 
 impl ClusterNode {
-    /// Transfers the Sentinel master role and the leaderships to other nodes, while this node still serves.
-    /// Call it after [`Storage::drain`]. Returns `false`, and does nothing, if no other node is reachable.
+    /// Transfers the leaderships and the role of Sentinel master (the node to which Redis Sentinel clients
+    /// are directed) to other nodes, while this node still serves. Call it after [`Storage::drain`], which
+    /// marks the node as stopping. Returns `false`, and does nothing, if no other node is reachable.
     pub async fn transfer_roles(&self, deadline: Instant) -> bool {
         let storage = self.storage();
         let Some(metadata) = self.requests().router.metadata() else { return false };

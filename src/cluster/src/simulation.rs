@@ -102,7 +102,8 @@ impl ClusterNode {
         Some(self.storage().replicas.get(group)?.probe(digest))
     }
 
-    /// Returns the number of chunks in the staged values of this node's replicas.
+    /// Returns the number of chunks in the staged values of this node's replicas: large values that are
+    /// uploaded in pieces before the command that stores them.
     pub fn staged_chunks(&self) -> u64 {
         self.storage().replicas.all().iter().map(|group| group.map().read().staged_chunks()).sum()
     }

@@ -46,8 +46,11 @@ pub(crate) struct Opened {
     pub(crate) security: Security,
     pub(crate) log: SharedLog,
     pub(crate) snapshots: SnapshotStore,
+    /// The snapshots that are already being loaded, in parallel with reading the log.
     pub(crate) loads: SnapshotPreloads,
     pub(crate) disk: DiskMonitor,
+    /// The numbered marker file that reveals a data directory with files from different moments. `None` in
+    /// the simulator.
     pub(crate) generation: Option<Generation>,
     pub(crate) client_memory: Arc<ClientMemory>,
 }
@@ -169,10 +172,14 @@ impl ClusterNode {
                 .map(|bound| announced(&config, config.advertise_resp_cluster.as_deref(), bound)),
         };
         transport.set_own_address(describe_process(&me.peer, transport.local_addr()));
+
+        // Refuse the nodes that are known to have run in two processes at once.
         transport.quarantine(identity.identity.duplicated.clone());
 
         let checks = async {
             check_certificate(&config, &security, &identity.identity, &me.peer)?;
+
+            // Refuse to start if this data directory is a copy of a node that is running.
             copy_check::check(&config, &mut identity, &transport, &me.peer).await
         };
         if let Err(refusal) = checks.await {
@@ -221,11 +228,13 @@ impl ControlPlane {
         Ok(())
     }
 
+    /// Spawns the background tasks.
     fn run(&self) {
         let storage = &self.storage;
         let failing = storage.clone();
         let admin = self.admin.clone();
         self.spawn("disk monitor", async move {
+            // This returns only once the log or the snapshot store has failed.
             failing.clone().watch_disk().await;
             leave_groups(&failing, &admin).await;
         });

@@ -24,7 +24,7 @@ use crate::{ClusterNode, Starting};
 pub const LONG: Duration = Duration::from_secs(30);
 /// How often a condition is polled.
 pub const POLL: Duration = Duration::from_millis(5);
-/// How often to try starting a cluster, since another process may take one of its ports.
+/// The number of attempts to start a cluster, since another process may take one of its ports.
 const ATTEMPTS: usize = 5;
 
 /// Starts `count` nodes that form one cluster, and returns them in the order of their ids, which begin at 1.
@@ -85,7 +85,7 @@ pub struct TestCluster {
 
 struct Disks {
     dir: TempDir,
-    /// The snapshots of each data directory, or `None` if they are in sled.
+    /// The in-memory snapshots of each data directory, or `None` if the nodes store them on disk, in sled.
     snapshots: Option<Mutex<BTreeMap<PathBuf, FaultySnapshots>>>,
 }
 

@@ -25,6 +25,7 @@ use crate::limits::{
     MEMORY_RELEASE_DIVISOR, OPERATION_POLL, RECONCILE_INTERVAL, VIEW_TIMEOUT,
 };
 
+/// Runs this node's periodic checks of its own replicas, memory and disk.
 pub(crate) struct NodeMonitor {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
@@ -107,7 +108,8 @@ impl NodeMonitor {
         false
     }
 
-    /// Warns if heap fragmentation lowers the memory limit. Returns whether it does.
+    /// Warns if gaps (free heap memory that cannot be returned to the OS) lower the memory limit. Returns
+    /// whether they do.
     fn warn_of_gaps(&self) -> bool {
         let gap_bytes = self.storage.capacity().gap_bytes;
         if gap_bytes > 0 {
@@ -124,7 +126,8 @@ impl NodeMonitor {
     /// Background task that monitors local replicas and memory, and transfers leaderships if the disk is
     /// full. It is separate from reconciliation, which may block on other nodes.
     pub(crate) async fn watch_local(self: Arc<Self>) {
-        // The lowest resident memory outside maps and log since memory was last returned to the OS.
+        // The overhead is the resident memory outside the maps and the log. This is its lowest value since
+        // memory was last returned to the OS.
         let mut overhead_min = u64::MAX;
         let mut next_warning = Instant::now();
 

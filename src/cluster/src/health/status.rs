@@ -38,6 +38,7 @@ use crate::limits::{AVAILABILITY_CHECK_INTERVAL_MIN, LINK_BROKEN_AFTER, META_VOT
 use crate::membership::{change_error, unknown_node};
 use crate::service_level::Condition;
 
+/// The advice, for messages to operators, on how to resume automatic rebalancing.
 pub(crate) const RESUME_REMEDY: &str =
     r#"send {"paused":false} to PUT /v1/cluster/rebalance (`quorate rebalance resume`)"#;
 
@@ -61,6 +62,8 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns this node's state. `view_of` adds the fields that come from the requesting node's
+    /// observations.
     pub(crate) fn own_view(&self) -> NodeView {
         let groups = self.storage.replicas.all();
         let disk = self.storage.disk.state();
@@ -97,7 +100,8 @@ impl Status {
         }
     }
 
-    /// Returns the direct links from this node that are broken or slow.
+    /// Returns the direct links from this node that are broken or slow. A narrow link, which carries probes
+    /// but no burst of full packets, counts as broken.
     fn impaired_links(&self) -> Vec<LinkView> {
         let transport = &self.storage.transport;
         let connectivity = transport.connectivity();
@@ -257,7 +261,8 @@ impl Status {
         view.unwrap_or_else(|_| self.judged(view_from_metadata(metadata, group, self.storage.id)))
     }
 
-    /// Returns a group as seen by its leader, falling back to the local replica and then to any other.
+    /// Returns a group as seen by its leader, falling back to the local replica and then to any other. With
+    /// `digest`, the view includes a checksum of the replica's state.
     pub(crate) async fn group_view(&self, group: u32, digest: bool) -> Result<GroupView> {
         let within = || Instant::now() + VIEW_TIMEOUT;
         let led = self.admin.call_leader(group, &AdminRequest::LedGroup { group, digest }, within()).await;
@@ -270,6 +275,8 @@ impl Status {
                 any.map_err(Error::without_outcome)?
             }
         };
+
+        // No leader has responded, so the leader that this replica believes in is not reported.
         view.summary.leader = None;
         Ok(self.judged(view))
     }
@@ -490,7 +497,9 @@ impl Status {
         self.has_served.load(Ordering::Relaxed) && self.availability.serves_any_group()
     }
 
-    /// Runs the readiness checks, without comparing the groups that this node and its peers serve.
+    /// Runs the readiness checks, without comparing the groups that this node and its peers serve. The
+    /// check `slots` requires that each data group has applied its first slot assignment, so that the epoch
+    /// in `owned().0` is not 0.
     fn own_checks(&self) -> Vec<ReadyCheck> {
         let all = self.storage.replicas.all();
         let serves_any_group = self.availability.serves_any_group();

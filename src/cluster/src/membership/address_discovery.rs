@@ -99,6 +99,8 @@ impl AddressDiscovery {
         candidates.extend(unreached.into_values());
         candidates.extend(self.storage.config().seeds.iter().cloned());
         candidates.retain(|addr| *addr != self.me.peer && !reached.iter().any(|(_, known)| known == addr));
+
+        // One reachable node, chosen at random, is queried too, because it may know the new addresses.
         let one = reached.get(random::below(reached.len())).map(|&(node, _)| node);
         let one = async { self.admin.call_node(one?, &request, PROBE_TIMEOUT).await.ok() };
         let there = join_all(candidates.iter().map(|addr| self.query_address(addr, &request)));

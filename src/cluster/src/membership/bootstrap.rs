@@ -1,5 +1,6 @@
-//! Cluster bootstrap and joining. A fresh node discovers others through its seeds, and either bootstraps a
-//! new cluster with them or joins their existing one.
+//! Cluster bootstrap and joining. A fresh node (one that belongs to no cluster) discovers others through
+//! its seeds (the peer addresses in `--seeds`), and either bootstraps a new cluster with them or joins
+//! their existing one. In this file, a `store` is the id of a node's data directory.
 //!
 //! Bootstrap is a two-phase commit, so that a node never takes part in two. The *coordinator*, which is the
 //! node with the lowest id, requests a promise from every other initial node (`BOOTSTRAP_PREPARE`). Only if
@@ -208,6 +209,9 @@ impl Bootstrap {
         }
 
         let config = &self.storage.config();
+
+        // `--groups 0` lets the number of groups follow the number of nodes, now and when the cluster
+        // grows.
         let adds_groups = config.groups == 0;
         let plan = BootstrapPlan {
             cluster_id: random_id(),
@@ -345,9 +349,9 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Initialises a group's membership after a delay proportional to `rank`. The first voter goes first and
-    /// usually becomes leader. The others step in only if it never starts, or if it fails between requesting
-    /// votes and replicating the membership.
+    /// Initialises a group's membership after a delay proportional to `rank`, this node's position among
+    /// the group's voters. The first voter goes first and usually becomes leader. The others step in only
+    /// if it never starts, or if it fails between requesting votes and replicating the membership.
     async fn initialize_group(&self, replica: &Group, rank: usize, voters: BTreeSet<NodeId>) {
         let delay = Duration::from_millis(self.storage.config().election_max * 4);
         tokio::time::sleep(delay * rank as u32).await;
@@ -356,6 +360,9 @@ impl Bootstrap {
         {
             tracing::error!(group = replica.id(), error = error.to_string(), "group not initialized");
         }
+
+        // Raft refuses to initialize a replica that has voted. If this one still has nothing but a vote,
+        // write the membership directly.
         tokio::time::sleep(delay * (rank + 1) as u32).await;
         if replica.status().is_empty()
             && let Err(error) = self.storage.replicas.force_initialize(replica.id(), &voters).await
@@ -421,6 +428,8 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// Handles `PROBE`: reports to the sender whether this node has a cluster, and whether that would admit
+    /// it.
     pub(crate) fn handle_probe(&self, applicant: &Applicant) -> ProbeResponse {
         // A coordinator enters its cluster before it unlocks, so the lock must be examined first.
         let may_be_coordinating = self.bootstrap_lock.try_lock().is_err();
@@ -451,6 +460,8 @@ impl Bootstrap {
         }
     }
 
+    /// Handles `BOOTSTRAP_COMMIT`: adopts the plan, if this node has promised to take part in it or has
+    /// already joined its cluster.
     pub(crate) async fn handle_bootstrap(self: Arc<Self>, plan: BootstrapPlan) -> Objection {
         let own_disk = self.storage.store_id();
         let _entering = self.bootstrap_lock.lock().await;
@@ -481,6 +492,8 @@ impl Bootstrap {
         self.commit_bootstrap(plan).await.err().map(|error| format!("{error:#}"))
     }
 
+    /// Handles `JOIN`: records the applicant in the cluster metadata. Reconciliation then adds it to the
+    /// meta group.
     pub(crate) async fn handle_join(self: Arc<Self>, applicant: Applicant) -> JsonResponse {
         let Some(cluster_id) = self.storage.cluster_id() else {
             return Err(Error::not_applied(

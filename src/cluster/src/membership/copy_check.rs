@@ -28,6 +28,7 @@ use crate::limits::COPY_CHECK_TIMEOUT;
 )]
 struct CopyRefused {
     node: NodeId,
+    /// Where the original was found, as a phrase such as "at ADDRESS".
     original: String,
     data_dir: String,
 }
@@ -60,6 +61,8 @@ pub(crate) async fn check(
     transport: &Transport,
     address: &str,
 ) -> anyhow::Result<()> {
+    // `recorded` is the last address that the cluster has accepted for this directory. `pending` is the
+    // address of a later start, which it has not accepted yet. The original may run at either.
     let OwnAddress { recorded, pending } = file.identity.address.clone();
     if !config.accepts_peers || recorded.as_deref() == Some(address) {
         return Ok(());

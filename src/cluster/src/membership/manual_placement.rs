@@ -26,6 +26,7 @@ use quorate_node::limits::METADATA_APPLY_TIMEOUT;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ManualChange {
     group: GroupId,
+    /// The recorded number of voters before the change, or `None` if the group was placed automatically.
     before: Option<usize>,
     during: usize,
     after: usize,

@@ -99,6 +99,7 @@ pub struct Membership {
     metadata: Arc<MetadataStore>,
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
+    /// The groups in which this node, as their leader, is changing the membership.
     changing: GroupLocks,
 }
 
@@ -113,8 +114,8 @@ impl Membership {
         }
     }
 
-    /// Starts an operator's membership change, which the group's leader executes in the background. A change
-    /// of the voters makes the group manually placed.
+    /// Starts an operator's membership change, which the group's leader executes in the background. A
+    /// change of the voters makes the group manually placed, so that the rebalancer does not undo it.
     ///
     /// # Errors
     /// Fails if the group or the node is unknown, if the change does not fit the node's role or would lose
@@ -159,6 +160,7 @@ impl Membership {
         let voters = replica.status().voters();
         let mut operation = self.operations.create(change.kind(), Some(group), Some(change.node()));
         if let ChangeOrigin::Rebalancer { reason, voters: planned_from, .. } = &origin {
+            // The rebalancer has planned this change for other voters, so it must plan again.
             if *planned_from != voters {
                 return Err(change_error(group, ChangeError::InProgress));
             }
@@ -499,6 +501,8 @@ impl Membership {
         let mut until = Instant::now() + CHANGE_RETRY_MAX;
         loop {
             let view = self.admin.view_from_leader(group).await?;
+
+            // Waiting for a change that is copying data to a replica does not count against the timeout.
             if view.transfers().next().is_some() {
                 until = Instant::now() + CHANGE_RETRY_MAX;
             }

@@ -23,6 +23,8 @@ pub(crate) fn announced(config: &Config, advertised: Option<&str>, bound: Socket
     }
     let is_usable = |ip: &IpAddr| !ip.is_unspecified() && (ip.is_ipv4() || bound.is_ipv6());
     let peer = config.advertise_peer.clone().unwrap_or_else(|| config.peer.to_string());
+
+    // Use the host of the peer address if it is a name, or an IP address that other machines can use.
     if peer.parse().ok().is_none_or(|peer: SocketAddr| is_usable(&peer.ip()) && !peer.ip().is_loopback())
         && let Some((host, _)) = peer.rsplit_once(':')
     {

@@ -7,8 +7,10 @@
 //! earlier committed entries are then on a majority of the remaining voters, and a replica added later starts
 //! empty.
 //!
-//! Deletion has three steps, each durable before the next: record the end of the log ([`LogFloor`]), clear
-//! the log, remove the snapshot. A crash in between leaves a complete replica, a lagging one, or none.
+//! Deletion, which the code calls *retiring*, has three steps, each durable before the next: record the end
+//! of the log ([`LogFloor`]), clear the log, remove the snapshot. A crash in between leaves a complete
+//! replica, a lagging one, or none. If the node is later added to the group again, the recorded end keeps
+//! it from voting as if it had never had those entries.
 //!
 //! [`LogFloor`]: quorate_group::LogFloor
 
@@ -37,6 +39,7 @@ pub(crate) struct ReplicaGc {
     storage: Arc<Storage>,
     requests: Arc<Requests>,
     admin: Arc<AdminClient>,
+    /// Since when each local replica has had no leader, or has not been a member of its group.
     leaderless: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
@@ -70,8 +73,9 @@ impl ReplicaGc {
     }
 
     /// Clears the diverged replicas (those with committed entries that their group has lost), if a recorded
-    /// power loss explains the loss and the replication mode of the entries allows it. The leader then
-    /// rebuilds these replicas. All other diverged replicas keep their files until an operator decides.
+    /// power loss explains the loss and none of those entries was synced before it was acknowledged. The
+    /// leader then rebuilds these replicas. All other diverged replicas keep their files until an operator
+    /// decides.
     pub(crate) async fn clear_after_power_loss(&self) {
         for (group, divergence) in self.storage.replicas.diverged() {
             if divergence.has_synced_entry || !self.has_skipped_past(group, divergence.version).await {
@@ -89,6 +93,7 @@ impl ReplicaGc {
     /// Returns whether a group has skipped a range of key versions since `version`. A group does so after a
     /// majority has lost power, so the skip is the evidence of that power loss.
     async fn has_skipped_past(&self, group: GroupId, version: u64) -> bool {
+        // A read of no keys still returns the group's current version.
         let query: GroupQuery = GroupQuery::Keys(Vec::new());
         let timeout_ms = ADMIN_RPC_TIMEOUT.as_millis() as u64;
         let read = GroupRead { group, consistency: Consistency::Linearizable, timeout_ms, query };
@@ -154,6 +159,7 @@ impl ReplicaGc {
         self.admin.query_leader(group, &request).await.unwrap_or(false)
     }
 
+    /// Deletes the local replicas of groups that were removed from the cluster. No leader has to agree.
     pub(crate) async fn retire_removed(&self, metadata: &ClusterMetadata) {
         for &group in &metadata.removed_groups {
             if self.storage.replicas.get(group).is_none() {

@@ -18,6 +18,8 @@ pub(crate) struct Applicant {
     /// The id of its data directory. It identifies a node that is listed under several names.
     pub(crate) store: String,
     pub(crate) cluster_name: Option<String>,
+    /// Its `--bootstrap-expect`: the number of nodes with which it bootstraps a cluster, or 0 if it only
+    /// joins one.
     pub(crate) bootstrap_expect: usize,
     /// Whether the node replaces the members that have its peer address (`--auto-id`).
     pub(crate) replaces: bool,
@@ -181,6 +183,8 @@ impl SeedSurvey {
         self.candidates.values().filter(|node| node.bootstrap_expect == self.me.bootstrap_expect)
     }
 
+    /// Returns the node that is to run the bootstrap: the lowest id among those that count towards
+    /// `--bootstrap-expect`.
     fn coordinator(&self) -> NodeId {
         self.expecting().next().map_or(self.me.spec.id, |node| node.spec.id)
     }

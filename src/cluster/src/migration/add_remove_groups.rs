@@ -172,7 +172,8 @@ impl Migration {
         }
     }
 
-    /// Initialises newly added groups. A group that has ever owned slots is never reinitialised.
+    /// Initialises the newly added groups whose only voter is this node. A group that has ever owned slots,
+    /// and so has an entry in `slot_epochs`, is never reinitialised.
     pub(crate) async fn initialize_new_groups(&self, metadata: &ClusterMetadata) {
         let alone = BTreeSet::from([self.storage.id]);
         let is_new = |metadata: &ClusterMetadata, group| {

@@ -1,12 +1,14 @@
 //! One step of an online slot migration: copies some slots to another group while clients keep using them.
 //! It runs on the leader of the source group.
 //!
-//! The source copies a frozen view of its map, and then, in several passes, the keys that have changed
-//! since (the dirty keys). Clients wait only during the cut-over: from when the source stops serving the
-//! slots until the destination has the last changes.
+//! The source copies a frozen view (a copy-on-write clone) of its map, and then, in several passes, the
+//! keys that have changed since (the dirty keys). The parameter `followed` is the source's side of the
+//! step, which tracks those keys. Clients wait only during the cut-over: from when the source stops serving
+//! the slots until the destination has the last changes.
 //!
 //! The step is a transaction of the two groups, which the destination decides by applying `AcquireSlots`.
-//! Expiry times are converted to the destination's clock, because each group has its own.
+//! Expiry times are converted to the destination's clock, because each group has its own replicated clock,
+//! its *group time*.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,7 +48,7 @@ use crate::limits::{
 #[derive(Debug)]
 pub(crate) struct MigratedSlots {
     pub(crate) slots: SlotSet,
-    /// The new slot epochs of the source and the destination.
+    /// The new slot epochs (the versions of their sets of slots) of the source and the destination.
     pub(crate) epochs: [u64; 2],
 }
 
@@ -204,7 +206,8 @@ impl SlotCopier {
         // Cut-over: the source stops serving the slots, so the next set of changed keys is the last.
         release_slots(followed, to, id).await?;
 
-        // The changed keys must include every deletion of a namespace up to this epoch, so it is read first.
+        // The namespace epoch rises with each change of a namespace. The changed keys must include every
+        // deletion of a namespace up to this epoch, so it is read first.
         let namespace_epoch = followed.replica().map().read().namespaces().epochs.latest();
         // Keys can still expire. Read the changed keys first, so that the removal versions and the time of
         // expired requests, which are read next, cover any key or idempotency record omitted here.
@@ -293,7 +296,8 @@ impl<'a> Destination<'a> {
         self.copy_large(&large, Some(now_ms)).await
     }
 
-    /// Sends keys with large values, a few at a time. Returns the number of chunks.
+    /// Sends keys with large values, a few at a time. `now_ms` is the source's time, or `None` in the
+    /// cut-over. Returns the number of chunks.
     async fn copy_large(&mut self, keys: &[CopiedKey], now_ms: Option<u64>) -> Result<u64> {
         let mut total = 0;
         for some in keys.chunks(MIGRATION_CHUNKS_IN_FLIGHT) {
@@ -411,6 +415,8 @@ impl<'a> Destination<'a> {
         namespace_epoch: u64,
         changed: Vec<CopiedKey>,
     ) -> Result<MigratedSlots> {
+        // This time was read before the source released the slots. The destination refuses the commit if it
+        // is too old, because a record that the step was aborted may have expired since.
         let started_ms = self.time_ms;
         let (large, changed): (Vec<_>, Vec<_>) = changed.into_iter().partition(is_large);
         // Mark the migration as active while large values are sent. Otherwise the source would abort the
@@ -448,6 +454,7 @@ impl<'a> Destination<'a> {
     }
 }
 
+/// Splits keys into chunks of about `bytes`, and adds `ahead_ms` to their expiry times.
 fn split_into_chunks(keys: Vec<CopiedKey>, bytes: usize, ahead_ms: i64) -> Vec<Vec<CopiedKey>> {
     let mut chunks = Vec::new();
     let mut size = bytes;

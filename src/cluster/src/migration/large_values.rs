@@ -3,7 +3,8 @@
 //!
 //! The source keeps a copy-on-write clone of each large collection that it has sent. If a client changes
 //! the collection during the migration, only the differences from the clone are sent. A changed string is
-//! sent again as a whole.
+//! sent again as a whole. The last changes are sent in the *cut-over*, once the source has stopped serving
+//! the slots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,8 +29,9 @@ pub(super) struct SentCollections {
 }
 
 struct SentCollection {
-    /// The ID of the frozen view with the clone.
+    /// The ID under which `storage.views`, the node's registry of copy-on-write views, keeps the clone.
     view: u64,
+    /// The key's version when it was sent.
     version: u64,
     /// Whether the destination has the key without its expiry time.
     lacks_expiry_time: bool,

@@ -2,7 +2,8 @@
 //! moves some slots from one group to another (see `copy`), and leaves the cluster consistent.
 //!
 //! The groups' logs decide slot ownership; the slot table is only a routing hint. The source's leader
-//! updates the table after each step. If it fails to, the destination's leader does.
+//! updates the table after each step. If it fails to, the destination's leader does. Each group numbers the
+//! versions of its set of slots with an *epoch*, which is 0 until its first assignment.
 
 mod add_remove_groups;
 pub(crate) mod copy;
@@ -48,6 +49,7 @@ pub struct Migration {
     admin: Arc<AdminClient>,
     operations: Arc<Operations>,
     membership: Arc<Membership>,
+    /// The groups from which this node is migrating slots. Each runs one step at a time.
     migrating: GroupLocks,
 }
 
@@ -116,6 +118,8 @@ impl Migration {
             .await
     }
 
+    /// Runs steps until the slot table matches `target`, which is evaluated anew before each step. Fails if
+    /// the operation is cancelled or makes no progress.
     async fn migrate_until(
         &self,
         operation: &Operation,
@@ -123,7 +127,11 @@ impl Migration {
     ) -> Result<()> {
         let started = Instant::now();
         let mut moved = 0;
+
+        // When the migration last made progress. Its timeout counts from here.
         let mut since = started;
+
+        // The steps that have outlasted their timeout since a slot last moved.
         let mut long_steps = 0;
         let mut moved_bytes = 0;
         let mut left_before = u32::MAX;

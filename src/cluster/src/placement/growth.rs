@@ -18,8 +18,11 @@ pub fn groups_for(nodes: usize, replication_factor: usize) -> usize {
 }
 
 impl Placement {
-    /// Returns the number of stable nodes, if it exceeds `sized_for_nodes` and is likely to last. `steady_ms`
-    /// is the time since a node last came up or went down.
+    /// Returns the number of stable nodes (those that have been up for a while and have free capacity), if
+    /// it exceeds both the replication factor and `sized_for_nodes`, and is likely to last.
+    /// `sized_for_nodes` is the number of nodes for which the groups were last chosen. `steady_ms` is the
+    /// time since a node last came up or went down, and `replace_after_ms` is how long a node may be down
+    /// before its replicas move.
     pub(crate) fn grown_nodes(
         &self,
         sized_for_nodes: usize,

@@ -6,7 +6,8 @@ use quorate_primitives::GroupId;
 use quorate_state::map::SlotSet;
 
 /// Returns why some of `slots` would move again after migrating to the group `to`, or `None` if they would
-/// stay.
+/// stay. The rebalancer moves slots only if some groups have far more than others, and then gives every
+/// group an equal share.
 pub(crate) fn undoes_slot_move(metadata: &ClusterMetadata, slots: &SlotSet, to: GroupId) -> Option<String> {
     let moved = slots.without(&metadata.table().slots_of(to));
     let slots = metadata.table().with(slots, to).ranges().to_vec();

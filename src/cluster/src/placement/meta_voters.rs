@@ -1,5 +1,7 @@
-//! Placement of the meta group's voters. Every node has a replica of the meta group, so only the voter role
-//! moves.
+//! Placement of the voters of the meta group, which stores the cluster metadata. Every node has a replica
+//! of the meta group, so only the voter role moves. The choice depends on each node's `NodeTrust`: a
+//! *stable* node has been up for a while and has free capacity, a *lost* one has been down for long or is
+//! being drained, and a *replaced* one has lost its data and joined again under a new id.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +39,8 @@ pub(crate) enum VoteChange {
 }
 
 impl MetaGroup {
+    /// Returns the next change with its reason, or `None` if there is none to make. In this order: demote a
+    /// replaced voter, add a missing voter, demote a lost voter, spread the voters over the zones.
     pub(crate) fn next_change(&self) -> Option<(VoteChange, &'static str)> {
         if let Some(&node) = self.voters.iter().find(|&&node| self.trust(node) == NodeTrust::Replaced) {
             return Some((VoteChange::Demote(node), REJOINED));

@@ -39,8 +39,8 @@ use crate::limits::{
 pub use self::growth::groups_for;
 pub(crate) use self::meta_voters::{MetaGroup, VoteChange};
 
-/// The weight of an empty group, which still costs a log and heartbeats. Moves that gain less are skipped,
-/// since sizes and loads fluctuate.
+/// The weight of an empty group, which still costs a log and heartbeats. A move must also leave a margin of
+/// this much (`is_more_even`), since sizes and loads fluctuate.
 const BASE_WEIGHT: u64 = 100;
 
 const REJOINED: &str = "the node has lost its data and has joined again under a new id";
@@ -100,6 +100,7 @@ pub(crate) struct Placement {
     pub(crate) replication_factor: usize,
     pub(crate) nodes: BTreeMap<NodeId, PlacedNode>,
     pub(crate) groups: BTreeMap<GroupId, PlacedGroup>,
+    /// The node to which Redis Sentinel clients are directed.
     pub(crate) sentinel_master: Option<NodeId>,
 }
 
@@ -185,7 +186,8 @@ impl Placement {
     }
 
     /// Returns the load that each group adds to a node: [`BASE_WEIGHT`], plus a part for its `size`
-    /// relative to the average.
+    /// relative to the average. An average below `average_min` is raised to it, so that differences between
+    /// small groups hardly count.
     fn weights(&self, size: fn(&GroupLoad) -> u64, average_min: u64) -> BTreeMap<GroupId, u64> {
         let sum: u64 = self.groups.values().map(|group| size(&group.load)).sum();
         let average = (sum / self.groups.len().max(1) as u64).max(average_min);
@@ -224,11 +226,13 @@ impl Placement {
         group.manual_voters.unwrap_or(self.replication_factor)
     }
 
+    /// The first part of rule 1: removes a voter that has lost its data.
     fn remove_replaced(&self, group: &PlacedGroup) -> Option<Advice> {
         let node = group.voters.iter().copied().find(|&node| self.trust(node) == NodeTrust::Replaced)?;
         Some(Advice { kind: MoveKind::RemoveReplica, node, reason: REJOINED.to_owned() })
     }
 
+    /// Rule 1: adds a replica to a group that has too few on nodes that are not lost.
     fn refill(&self, group: &PlacedGroup) -> Option<Advice> {
         let working: BTreeSet<_> =
             group.voters.iter().copied().filter(|&node| !self.trust(node).is_lost()).collect();
@@ -256,6 +260,7 @@ impl Placement {
         free.min_by_key(|&node| (sharing(node), loads[&node]))
     }
 
+    /// Rule 2: removes a surplus replica, preferably a lost one.
     fn shrink(&self, group: &PlacedGroup) -> Option<Advice> {
         let voters = || group.voters.iter().copied();
         if voters().len() <= self.voters_target(group) {
@@ -289,6 +294,7 @@ impl Placement {
             && are_stable()
     }
 
+    /// Rule 3: adds a replica in another zone, if the group can then drop one that shares a zone.
     fn use_another_zone(&self, group: &PlacedGroup) -> Option<Advice> {
         let voters = || group.voters.iter().copied();
         let sharing = self.zone_sharing(voters());
@@ -305,6 +311,7 @@ impl Placement {
         })
     }
 
+    /// Rule 4: gives the least loaded node that can benefit a replica from a more loaded one.
     fn even_out(&self) -> Option<Move> {
         let weights = self.sizes();
         let loads = self.node_loads(&weights);
@@ -312,6 +319,9 @@ impl Placement {
 
         let mut free: Vec<NodeId> =
             self.nodes.keys().copied().filter(|&node| self.may_receive_replica(node)).collect();
+
+        // No move can help the other nodes: a group weighs at least `BASE_WEIGHT`, and `is_more_even`
+        // requires as much again as a margin.
         free.retain(|node| loads[node] + 2 * BASE_WEIGHT <= most);
         free.sort_by_key(|node| loads[node]);
 
@@ -418,7 +428,8 @@ fn enabling_transfer(
     leads: impl Fn(NodeId) -> u64,
     weights: &BTreeMap<GroupId, u64>,
 ) -> Option<(LeaderTransfer, NodeId)> {
-    // For each node, the busiest one that could hand a group to it, and that group's weight.
+    // For each node, the busiest one that could hand a group to it, as (its load, its id, the group's
+    // weight).
     let mut givers: BTreeMap<NodeId, (u64, NodeId, u64)> = BTreeMap::new();
     for &LeaderTransfer { group, from, to } in
         transfers.iter().filter(|transfer| transfer.from != transfer.to)
@@ -437,8 +448,8 @@ fn enabling_transfer(
     )
 }
 
-/// Returns whether two nodes become clearly more equal when a group of this weight goes from one to the
-/// other.
+/// Returns whether two nodes with the loads `from` and `to` become clearly more equal when a group of this
+/// weight goes from one to the other.
 fn is_more_even(from: u64, to: u64, weight: u64) -> bool {
     to + weight + BASE_WEIGHT <= from
 }
@@ -484,6 +495,7 @@ impl Uptime {
     /// Returns whether the node has been up long enough to get replicas. A node that went down often has to
     /// stay up for longer.
     pub(crate) fn is_settled(&self, now_ms: u64) -> bool {
+        // The exponent is capped so that the power cannot overflow.
         let often = self.failures_ms.len().saturating_sub(1).min(8) as u32;
         let settled_after = (SETTLED_AFTER * 4_u32.pow(often)).min(SETTLED_AFTER_MAX);
         self.is_up && now_ms.saturating_sub(self.since_ms) >= settled_after.as_millis() as u64

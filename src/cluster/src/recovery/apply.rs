@@ -50,6 +50,8 @@ impl OfflineNode {
             };
             file.begin_recovery(cluster, plan.recovery.clone())?;
         }
+
+        // The plan was applied completely before, and the recovery may even have finished.
         if file.identity.recovery.as_ref().is_none_or(|recovery| recovery.is_applied) {
             return Ok(());
         }

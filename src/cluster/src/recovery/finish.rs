@@ -43,6 +43,8 @@ pub(crate) async fn finish_recovery(node: Node, admin: Arc<AdminClient>) {
     }
 }
 
+/// Proposes commands until the data groups are settled, and then writes the new cluster id. An `OpenState`
+/// is a group's slots and unfinished transactions. `recovery.versions` has an entry for every data group.
 async fn settle(node: &Node, admin: &AdminClient, recovery: &PendingRecovery) -> Result<()> {
     let cluster_id = node.storage().cluster_id().unwrap_or_default();
     let mut before = OpenStates::new();
@@ -95,7 +97,8 @@ fn record_recovery(metadata: &mut ClusterMetadata, recovery: &PendingRecovery, s
         metadata.remove_node(node);
     }
     metadata.version_floor = recovery.version_floor;
-    // Forget the recorded slot epochs, because a recovered group may have returned to an earlier epoch.
+    // Forget the recorded slot epochs (the versions of each group's set of slots), because a recovered
+    // group may have returned to an earlier epoch.
     metadata.slot_epochs.clear();
     for (&group, state) in states {
         metadata.record_owned_slots(group, state.epoch, &state.owned);

@@ -42,7 +42,8 @@ pub struct LostNode {
     pub lost: LostLog,
 }
 
-/// Returns the kernel's boot id. If it is unavailable, every start counts as a reboot.
+/// Returns the kernel's boot id, by which the log detects a reboot that may have taken its unsynced
+/// entries. If the id is unavailable, every start counts as a reboot.
 pub(crate) fn boot_id() -> u64 {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     u128::from_str_radix(&text.trim().replace('-', ""), 16).map_or_else(|_| random::bits64(), |id| id as u64)

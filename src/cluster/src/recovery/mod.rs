@@ -100,6 +100,7 @@ impl OfflineNode {
     pub fn unloadable_groups(&self) -> anyhow::Result<Vec<(GroupId, String)>> {
         let mut unloadable = Vec::new();
         for group in self.groups() {
+            // A fault has no `at_least` if the log alone has the entire state. The group then loads anyway.
             if recovery::gap(&self.log, &self.snapshots, group)?.is_some() {
                 unloadable.push((group, "its snapshot is missing or older than its log".to_owned()));
             } else if let Some(fault) =
@@ -120,7 +121,8 @@ impl OfflineNode {
         groups
     }
 
-    /// Returns the command at an address, or `None` if this node's log does not have the entry.
+    /// Returns the command at an address, or `None` if this node's log does not have the entry. An operator
+    /// skips a command that panics whenever it is applied.
     ///
     /// # Errors
     /// If the command must not be skipped.

@@ -34,8 +34,10 @@ pub struct RecoveryPlan {
     /// The slots that no surviving replica owns, as ranges. Their keys are lost, except for those that an
     /// unfinished migration has copied.
     pub unowned_slots: Vec<SlotSpan>,
+    /// The record that each survivor stores until the recovery has finished.
     #[serde(skip)]
     pub(super) recovery: PendingRecovery,
+    /// The peer addresses of the survivors.
     #[serde(skip)]
     pub(super) peers: Addresses,
     #[serde(skip)]
@@ -58,6 +60,7 @@ pub struct GroupPlan {
     pub voters: BTreeSet<NodeId>,
     /// The nodes whose replicas do not load and are deleted, each with the reason.
     pub deleted: BTreeMap<NodeId, String>,
+    /// The term in which the source writes the new members. It exceeds every term that a survivor has seen.
     #[serde(skip)]
     pub(super) term: u64,
 }
@@ -231,7 +234,8 @@ fn has_quorum(reports: &Reports, group: GroupId) -> bool {
     })
 }
 
-/// Returns the surviving voters that would vote for a candidate.
+/// Returns the surviving voters that would vote for a candidate. A replica that may have lost entries in a
+/// power loss votes only if all voters respond, and so only if all have survived.
 fn supporters(reports: &Reports, group: GroupId, candidate: &ReplicaReport) -> BTreeSet<NodeId> {
     let voters: BTreeSet<NodeId> = candidate.voters.iter().flatten().copied().collect();
     let all_survive = voters.iter().all(|voter| reports.contains_key(voter));
@@ -287,7 +291,8 @@ fn plan_group(reports: &Reports, group: GroupId, rolled_back: &SlotSet) -> Group
 
 /// Returns a key version above any that the lost entries may have used, so that no version is reused. All
 /// groups count: a slot migration raises the version of its destination, so a lost entry may continue from
-/// the version of any group.
+/// the version of any group. A group also skips a range of versions after a power loss, and the lost
+/// entries may contain such skips, so the result allows for `UNKNOWN_SKIPS_MAX` of them.
 fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
     let replicas = reports.values().flat_map(|report| report.replicas.values());
     let mut floor = replicas.map(|replica| replica.state.version).fold(previous_floor, u64::max);
@@ -297,6 +302,8 @@ fn version_floor(reports: &Reports, previous_floor: u64) -> u64 {
     floor
 }
 
+/// Returns the transactions with a participant that is recovered or unknown, except those that have a
+/// commit record and a trace in every such participant.
 fn in_doubt(reports: &Reports, states: &OpenStates, recovered: &BTreeSet<GroupId>) -> Vec<TxnInDoubt> {
     let known: BTreeMap<&TxnName, &Vec<GroupId>> =
         states.values().flat_map(|state| state.committed.iter().chain(&state.prepared)).collect();

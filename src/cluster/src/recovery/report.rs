@@ -41,6 +41,7 @@ pub struct SurvivorReport {
 /// The state of one replica after applying its entire log, including entries that may be uncommitted.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ReplicaReport {
+    /// The id of the replica's last entry.
     pub(super) last: LogFloor,
     /// When the last commands were proposed, in ms since the Unix epoch.
     pub(super) written_ms: Option<u64>,
@@ -51,6 +52,7 @@ pub(super) struct ReplicaReport {
     pub(super) abstains: bool,
     /// Whether a power loss may have taken acknowledged entries. It then votes only if all voters respond.
     pub(super) has_lost_power: bool,
+    /// The replica's slots and unfinished transactions.
     pub(super) state: OpenState,
     /// The keys of each prepared transaction, as `NAMESPACE/KEY`.
     pub(super) locked_keys: BTreeMap<TxnName, Vec<String>>,
@@ -63,6 +65,7 @@ pub(super) struct ClusterReport {
     pub(super) removed_nodes: BTreeSet<NodeId>,
     pub(super) groups: BTreeSet<GroupId>,
     pub(super) removed_groups: BTreeSet<GroupId>,
+    /// A key version above all that the entries lost in an earlier recovery may have used.
     pub(super) version_floor: u64,
 }
 

@@ -39,7 +39,10 @@ impl TryFrom<String> for TxnName {
 /// The part of a group's state on which other groups depend.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OpenState {
+    /// The group's counter of key versions.
     pub(super) version: u64,
+    /// The version of the group's set of slots: 0 before the first assignment, and `AssignSlots::LAST` once
+    /// the group is being removed.
     pub(super) epoch: u64,
     pub(super) owned: SlotSet,
     pub(super) namespaces: NamespaceTable,
@@ -70,6 +73,8 @@ impl OpenState {
             incoming,
             ..Self::default()
         };
+
+        // With the group's present time as the limit, every unfinished transaction counts as overdue.
         for txn in map.overdue(map.time_ms()) {
             match txn {
                 OverdueTxn::Prepared(id, groups) => {
@@ -115,6 +120,8 @@ pub(super) fn next_steps(states: &OpenStates, recovery: &PendingRecovery, table:
     steps
 }
 
+/// Commits or aborts every prepared transaction and outgoing migration. A group is *intact* if it has kept
+/// its quorum, and *recovered* otherwise.
 fn finish_prepared(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     let is_intact = |group| states.contains_key(group) && !recovery.recovered_groups.contains(group);
     let mut steps = Steps::new();
@@ -133,6 +140,7 @@ fn finish_prepared(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     steps
 }
 
+/// Ends every incoming migration.
 fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     let mut steps = Steps::new();
     for (&group, state) in states {
@@ -143,6 +151,7 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
         if !slots.is_empty() {
             let acquire = AcquireSlots {
                 id,
+                // This start time is never rejected as too old.
                 start_ms: u64::MAX,
                 from: group,
                 slots,
@@ -159,6 +168,7 @@ fn end_incoming(states: &OpenStates, recovery: &PendingRecovery) -> Steps {
     steps
 }
 
+/// Gives each group its final slots.
 fn assign_slots(states: &OpenStates, recovery: &PendingRecovery, table: &SlotTable) -> Steps {
     let mut steps = Steps::new();
     for (group, slots) in one_owner_each(states, recovery, table) {
@@ -200,6 +210,8 @@ fn one_owner_each(
     let mut owners = BTreeMap::new();
     for &group in &groups {
         let claimed = states[&group].owned.union(&table.slots_of(group).intersection(&unowned));
+
+        // The last group also gets the slots that no group claims.
         let slots = if Some(&group) == groups.last() { free.clone() } else { claimed.intersection(&free) };
         free = free.without(&slots);
         owners.insert(group, slots);
@@ -207,6 +219,8 @@ fn one_owner_each(
     owners
 }
 
+/// Raises a group's version to at least `version_floor`, which is above all versions that the lost entries
+/// may have used, so that no key version is reused.
 fn skip_versions(group: GroupId, state: &OpenState, recovery: &PendingRecovery, steps: &mut Steps) {
     let mut version = state.version;
     while version < recovery.version_floor {
