@@ -44,7 +44,7 @@ use crate::resource_plan::HostLimits;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// The node id, starting at 1. It must never be reused.
+    /// The node id, starting at 1; the default 0 means that none is set. It must never be reused.
     pub id: NodeId,
     /// Whether an empty data directory gets a random id, and replaces the members that have its peer address.
     pub auto_id: bool,
@@ -203,8 +203,9 @@ pub struct Config {
     pub verify_interval: u64,
     /// How long a client's request may take, in ms, unless it states its own timeout.
     pub request_timeout: u64,
-    /// The time after a write within which a tracking client receives the invalidation or is disconnected, in
-    /// ms. The book promises the default, so there is no flag. Tests on a busy machine need more.
+    /// The time after a write within which a client that uses `CLIENT TRACKING` receives the invalidation
+    /// or is disconnected, in ms. The user documentation promises the default, so there is no flag. Tests
+    /// on a busy machine need more.
     #[serde(skip)]
     pub tracking_timeout: u64,
     /// Replaces the time limit of scripts and transactions, in ms. It is for tests too, and has no flag.
@@ -216,7 +217,8 @@ pub struct Config {
     pub election_min: u64,
     /// Longest election timeout, ms.
     pub election_max: u64,
-    /// The longest time in ms from a `semi-sync` write to the start of its sync.
+    /// The longest time in ms from a `semi-sync` write, which may be acknowledged before it is synced to
+    /// disk, to the start of its sync.
     pub sync_within: u64,
 }
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The longest request timeout that a client or an operator may choose.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// Maximum length of a read-through loader's URL, in bytes.
+/// Maximum length of the URL of a read-through loader, in bytes. A loader fetches the keys that the cache
+/// lacks from an origin server.
 pub const LOADER_URL_BYTES_MAX: usize = 1024;
 /// How long a loader may take for a key unless its settings say otherwise.
 pub const LOAD_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);

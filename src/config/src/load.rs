@@ -231,6 +231,8 @@ fn unknown_key_error(path: &Path, key: &str) -> LoadError {
 /// This is not an error, because other software also defines variables that start with `QUORATE_`.
 pub fn variable_warning(name: &str) -> Option<String> {
     let suffix = unknown_suffix(name)?;
+
+    // Also recognize a setting behind a superfluous `NODE_`, as in `QUORATE_NODE_ID`.
     let meant = similar_setting(suffix).or_else(|| similar_setting(suffix.strip_prefix("NODE_")?))?.env();
     Some(format!("{name} is not a setting and is ignored; did you mean {meant}?"))
 }
@@ -253,6 +255,8 @@ fn unknown_suffix(name: &str) -> Option<&str> {
     let suffix = name.strip_prefix("QUORATE_")?;
     // Kubernetes defines NAME_SERVICE_HOST, NAME_PORT_7070_TCP and the like for every Service.
     let is_injected = suffix.split('_').any(|word| word == "SERVICE" || word == "PORT");
+
+    // These variables select the sources of the settings, and are not settings themselves.
     let sources = ["config", "redis-config", "redis-defaults"];
     let mut known = SETTINGS.iter().map(|setting| setting.name).chain(CLIENT_VARIABLES).chain(sources);
     (!is_injected && !known.any(|flag| as_suffix(flag) == suffix)).then_some(suffix)
