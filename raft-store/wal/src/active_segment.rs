@@ -16,12 +16,15 @@ use crate::segment::ZeroFill;
 pub(crate) struct ActiveSegment {
     pub(crate) segment_id: SegmentId,
     pub(crate) file: Arc<dyn DiskFile>,
+    /// The file offset at which the next batch begins.
     pub(crate) offset: u64,
+    /// The preallocated size of the file, in bytes.
     pub(crate) size: u64,
     /// The number of batches that this process wrote to the segment, and the first one's offset.
     batches: u64,
     start_offset: u64,
-    /// The offset up to which the file is known to have been written, with batches or zeros.
+    /// The offset up to which the file was zero-filled, or already had data when it was opened. Bulk writes
+    /// do not advance it, so `offset` is beyond it after one.
     written_to: u64,
 }
 
@@ -69,14 +72,17 @@ impl ActiveSegment {
         if is_bulk { ZeroFill::Skipped } else { ZeroFill::Written }
     }
 
+    /// Returns whether the segment has no batch yet.
     pub(crate) fn is_fresh(&self) -> bool {
         self.offset == HEADER_BYTES as u64
     }
 
+    /// Returns the bytes that would be left after writing `bytes` more.
     pub(crate) fn remaining_after(&self, bytes: usize) -> usize {
         usize::try_from(self.size.saturating_sub(self.offset)).unwrap_or(usize::MAX).saturating_sub(bytes)
     }
 
+    /// Returns whether `bytes` more can be written while `reserved` bytes stay free.
     pub(crate) fn fits(&self, bytes: usize, reserved: u64) -> bool {
         self.offset + bytes as u64 + reserved <= self.size
     }

@@ -1,5 +1,6 @@
-//! WAL compaction: selects live entries to copy to the active segment, so that the oldest segment can be
-//! removed. The bytes copied and the entries scanned per batch are both limited.
+//! WAL compaction: selects live entries (those neither purged nor truncated) to copy to the active segment,
+//! so that the oldest segment can be removed. The bytes copied and the entries scanned per batch are both
+//! limited.
 
 use quorate_primitives::GroupId;
 
@@ -36,12 +37,14 @@ pub(crate) struct LiveEntry {
 pub(crate) struct Relocation {
     pub(crate) entries: Vec<LiveEntry>,
     pub(crate) after: Cursor,
+    /// The size of `entries` on disk.
     bytes: u64,
+    /// The number of entries examined, including those in other segments.
     scanned: usize,
 }
 
-/// Returns the next live entries of `segment` from `cursor` on. There is at least one, unless the scan limit
-/// is reached first.
+/// Returns the next live entries of `segment` from `cursor` on. There is at least one, unless the scan
+/// limit or the end of the segment's entries is reached first.
 pub(crate) fn next(index: &Index, segment: u64, cursor: Cursor) -> Relocation {
     let start = Cursor { segment, ..Cursor::default() };
     let mut movable = Relocation { after: start, ..Relocation::default() };

@@ -19,6 +19,7 @@ use quorate_primitives::GroupId;
 use crate::disk::Disk;
 use crate::record::Effect;
 
+/// The suffix of the empty files that record failed syncs.
 const FAILED_SUFFIX: &str = ".failed";
 
 /// Identifies a period in which the kernel has lost no written data. It changes after a reboot or a failed
@@ -27,6 +28,7 @@ const FAILED_SUFFIX: &str = ".failed";
 pub(crate) struct Boot(pub(super) NonZeroU64);
 
 impl Default for Boot {
+    // The substitute for a boot id of 0, which `Boot` cannot represent.
     fn default() -> Self {
         Self(NonZeroU64::MAX)
     }

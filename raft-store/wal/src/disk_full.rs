@@ -22,8 +22,8 @@ pub(crate) fn reserve(segment_bytes: u64) -> u64 {
 pub(crate) struct StalledQueue {
     /// The operations that are waiting for disk space, in arrival order.
     operations: VecDeque<LogOperation>,
-    /// The lowest stalled log index of each group. Only a purge below it may bypass the queue. If it is 0,
-    /// nothing may.
+    /// The lowest stalled log index of each group that has a stalled operation. Only a purge below it may
+    /// bypass the queue. If it is 0, nothing may.
     groups: BTreeMap<GroupId, u64>,
     /// An upper bound of the bytes that the operations take in a batch.
     bytes: usize,
@@ -107,6 +107,8 @@ impl StalledQueue {
         self.operations.push_back(operation);
     }
 
+    /// Takes all operations for another attempt. The first one carries the queue capacity that they still
+    /// occupy in total, which is released when it completes.
     pub(crate) fn take(&mut self) -> VecDeque<LogOperation> {
         let Self { mut operations, charged, .. } = std::mem::take(self);
         if let Some(first) = operations.front_mut() {
@@ -116,6 +118,7 @@ impl StalledQueue {
     }
 }
 
+/// Returns the index below which a purge may bypass this change. 0 lets no purge pass.
 fn lowest_index(change: &LogChange) -> u64 {
     match change {
         LogChange::Append { entries, .. } => entries.first().map_or(u64::MAX, |entry| entry.id.index),

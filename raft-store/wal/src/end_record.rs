@@ -24,6 +24,7 @@ pub(crate) struct EndRecord {
     pub(crate) batch: u64,
     /// The oldest segment that the log needs.
     pub(crate) oldest_segment: u64,
+    /// The segment that is being written. Segment numbers begin at 1, so 0 means none.
     pub(crate) active_segment: u64,
     /// The size of the active segment's file. Segments are preallocated, so no crash changes it.
     pub(crate) active_bytes: u64,

@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 
 use crate::record::{EntryId, LogPosition};
 
+/// The number of consecutive log indexes in one chunk.
 const CHUNK: u64 = 256;
 
-/// A compact [`LogPosition`]. An empty slot has a `len` of 0.
+/// A compact [`LogPosition`]: one element of a chunk, unrelated to hash slots. An empty slot has a `len` of
+/// 0.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct EntrySlot {
     segment: u32,
@@ -60,6 +62,7 @@ impl Entries {
         self.count
     }
 
+    /// Returns the memory that the positions take, not the size of the entries.
     pub(crate) fn bytes(&self) -> u64 {
         self.count * size_of::<EntrySlot>() as u64
     }
@@ -81,6 +84,7 @@ impl Entries {
         Some((EntryId { term, node, index }, at))
     }
 
+    /// Returns the index and position of each entry in `start..end`.
     pub(crate) fn positions(&self, start: u64, end: u64) -> impl Iterator<Item = (u64, LogPosition)> {
         let chunks = (start < end).then(|| self.chunks.range(start / CHUNK..=(end - 1) / CHUNK));
         chunks.into_iter().flatten().flat_map(move |(chunk, slots)| {
@@ -109,6 +113,7 @@ impl Entries {
         old
     }
 
+    /// Removes the entries from index `from` on.
     pub(crate) fn truncate(&mut self, from: u64) -> Freed {
         let mut removed = self.chunks.split_off(&(from / CHUNK));
         if let Some(mut slots) = removed.remove(&(from / CHUNK)) {
@@ -124,6 +129,7 @@ impl Entries {
         self.release(&removed)
     }
 
+    /// Removes the entries below index `first`.
     pub(crate) fn purge(&mut self, first: u64) -> Freed {
         let retained = self.chunks.split_off(&(first / CHUNK));
         let mut removed = std::mem::replace(&mut self.chunks, retained);

@@ -19,12 +19,14 @@ use crate::error::WalError;
 
 pub(crate) const HEADER_BYTES: usize = 32;
 pub(crate) const BATCH_HEADER_BYTES: usize = 40;
+/// Each batch begins at a multiple of this many bytes.
 pub(crate) const ALIGN: usize = 8;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QRWAL\r\n\0";
 const BATCH_MAGIC: [u8; 4] = *b"QRBa";
-/// The magic number of a batch written before the previous batch was synced. It differs from `BATCH_MAGIC` in
-/// more than one byte.
+/// The magic number of a batch written before the previous batch was synced. A crash may thus have kept
+/// this batch and lost an earlier one. It differs from `BATCH_MAGIC` in more than one byte, because no
+/// checksum covers the magic number.
 const UNSYNCED_MAGIC: [u8; 4] = *b"QRud";
 const VERSION: u32 = 1;
 const SUFFIX: &str = ".wal";
@@ -112,10 +114,13 @@ fn has_magic(bytes: &[u8]) -> bool {
 /// A valid batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchHeader {
+    /// The number of the batch.
     pub(crate) batch: u64,
     /// Whether all earlier batches were durable when this one was written.
     pub(crate) follows_sync: bool,
+    /// The size of the records in bytes.
     length: u32,
+    /// The CRC-32 of the records.
     records: u32,
 }
 
@@ -129,7 +134,9 @@ impl BatchHeader {
 /// A valid batch. All offsets count from its own start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LogFrame {
+    /// The number of the batch.
     pub(crate) batch: u64,
+    /// The offset at which the records begin.
     pub(crate) records: usize,
     pub(crate) records_end: usize,
     /// The offset at which the next batch starts.

@@ -3,7 +3,7 @@
 //!
 //! Only [`Index::apply`] changes the index. The writer calls it once a batch is durable, and recovery calls
 //! it when it reads the same batch. Both therefore build the same state. The index is ahead of the disk
-//! only by appends whose sync is deferred.
+//! only by appends whose sync is deferred, which complete once they are in the page cache.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,7 @@ pub(crate) struct GroupIndex {
 pub(crate) struct Index {
     groups: BTreeMap<GroupId, GroupIndex>,
     live: SegmentUsage,
+    /// The groups that may have unsynced appends, each with the machine's boot in which it made them.
     deferring: DeferringGroups,
 }
 
@@ -85,6 +86,7 @@ impl Index {
         self.groups.entry(group).or_default()
     }
 
+    /// Removes all state of a group except its vote.
     fn clear(&mut self, group: GroupId) {
         let Some(GroupIndex { vote, mut entries, .. }) = self.groups.remove(&group) else { return };
         if vote.is_some() {
@@ -106,6 +108,7 @@ impl Index {
 
     /// Returns an upper bound of the bytes that [`Self::checkpoint`] takes in a batch.
     pub(crate) fn checkpoint_bytes(&self) -> usize {
+        // Each group has up to three records, and the checkpoint's own marker is one more.
         let bytes = |state: &GroupIndex| 3 * RECORD_BYTES_MAX + state.vote.as_ref().map_or(0, Bytes::len);
         self.groups.values().map(bytes).sum::<usize>() + RECORD_BYTES_MAX
     }

@@ -4,6 +4,9 @@
 //! queued operations as one batch, calls `fdatasync` once (group commit), and then runs the callbacks. The
 //! WAL is independent of openraft: an entry is an id, a kind and a payload, and a vote is opaque bytes.
 //!
+//! The log consists of *segments*, which are preallocated files. Its *end record* is an empty file whose
+//! name states how far the log reaches.
+//!
 //! Open the log once with [`SharedLog::open`]. [`SharedLog::append`] queues a group's entries with a callback
 //! ([`OnDurable`]), [`SharedLog::read`] reads them back, and [`SharedLog::purge`] releases those that a
 //! snapshot covers.

@@ -42,6 +42,7 @@ pub struct LogBounds {
 
 struct Inner {
     shared: Arc<LogShared>,
+    /// Whether the log was opened with a writer thread. Tests and simulations drive it manually instead.
     has_thread: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -305,6 +306,7 @@ impl SharedLog {
             permit.forget();
         }
 
+        // Only the first operation in an empty queue wakes the writer, which then finds the later ones too.
         if is_first && self.inner.has_thread {
             // Group commit: let other ready groups enqueue their appends first, so that they share the
             // wake-up and the sync.

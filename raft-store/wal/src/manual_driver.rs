@@ -17,7 +17,8 @@ use crate::writer_thread::{Driver, LogShared};
 /// operations are never written.
 ///
 /// Each call is synchronous and runs the callbacks of completed operations. In a simulation, call these
-/// methods in the world of the log's node, because the log reads that world's clock.
+/// methods in the world (the simulated environment) of the log's node, because the log reads that world's
+/// clock.
 pub struct LogSteps {
     driver: Driver,
     writer: Writer,
@@ -62,6 +63,7 @@ impl LogSteps {
         busy
     }
 
+    /// Returns whether appends that were completed before their sync must now be synced.
     fn is_sync_due(&self) -> bool {
         self.writer.sync_due_in().is_some_and(|left| left.is_zero())
     }
@@ -79,8 +81,9 @@ impl LogSteps {
         memory.queue.back().map(|operation| (operation.number, operation.done.is_awaited()))
     }
 
-    /// Compacts old segments and seals the log, unless operations are pending. A threaded log does this
-    /// automatically after one idle second.
+    /// Compacts old segments and seals the log, unless operations are pending. The seal is an empty batch,
+    /// which lets recovery distinguish a corrupt last batch from a torn write. A threaded log does
+    /// this automatically after one idle second.
     pub fn seal(&mut self) {
         let mut has_more = self.is_idle() && self.driver.0.memory.lock().waiting.is_empty();
         while has_more {

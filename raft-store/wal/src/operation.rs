@@ -11,11 +11,19 @@ use crate::record::{EntryId, LogEntry, RECORD_BYTES_MAX};
 /// A change that a caller requests.
 #[derive(Debug, Clone)]
 pub(crate) enum LogChange {
+    /// Appends entries. If `deferred`, it may complete before they are synced. The log then first writes a
+    /// deferred-sync marker, from which it learns after a reboot that the group may have lost entries.
     Append { group: GroupId, entries: Vec<LogEntry>, deferred: bool },
+    /// Saves the group's vote.
     Vote { group: GroupId, vote: Bytes },
+    /// Removes the entries from index `from` on.
     Truncate { group: GroupId, from: u64 },
+    /// Removes the entries up to and including `upto`.
     Purge { group: GroupId, upto: EntryId },
+    /// Removes all entries and the record of the last purge, but keeps the vote.
     Clear { group: GroupId },
+    /// Removes the group's deferred-sync marker: nothing depends any longer on the entries that it may have
+    /// lost.
     Recovered { group: GroupId },
 }
 
@@ -64,6 +72,7 @@ pub(crate) struct LogOperation {
     pub(crate) charged: usize,
     /// The operation's sequence number, starting at 1. `WalState::enqueue` sets it.
     pub(crate) number: u64,
+    /// The time at which the operation was queued, by `WalOptions::clock`.
     pub(crate) enqueued_ns: u64,
 }
 

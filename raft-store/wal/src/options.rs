@@ -7,6 +7,7 @@ use crate::read_view::CacheLimits;
 /// The maximum size of one append in bytes. With `QUEUE_BYTES_CEILING`, it keeps a batch's length within 32
 /// bits.
 pub const APPEND_BYTES_MAX: usize = 1 << 30;
+/// The largest write queue that may be configured, in bytes.
 pub(crate) const QUEUE_BYTES_CEILING: usize = 1 << 30;
 /// The smallest segment that may be configured, in bytes. A batch of a few records fits into it.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
@@ -42,7 +43,8 @@ pub(crate) const RESERVE_DIVISOR: u64 = 8;
 pub(crate) const RESERVE_BYTES_MAX: u64 = 1 << 20;
 /// The delay before segment preallocation is retried, unless a segment is removed first.
 pub(crate) const PREPARE_RETRY: Duration = Duration::from_secs(1);
-/// How long the log must be idle before it is sealed with an empty batch.
+/// How long the log must be idle before it is sealed with an empty batch. Recovery then distinguishes
+/// corruption of the previous batch from a torn write.
 pub(crate) const IDLE_BEFORE_SEAL: Duration = Duration::from_secs(1);
 /// The capacity that the writer's buffer keeps between batches, in bytes.
 pub(crate) const BUFFER_RETAINED_BYTES: usize = 4 << 20;
@@ -89,7 +91,8 @@ pub struct WalOptions {
     /// cached entries. With a constant clock, cached entries never expire. It is passed in because this
     /// crate reads no clock.
     pub clock: fn() -> u64,
-    /// The longest time from a deferred append to the start of its sync. Later appends wait for that sync.
+    /// The longest time from a deferred append (one that completes before it is synced) to the start of its
+    /// sync. Later appends wait for that sync.
     pub sync_within: Duration,
     /// A number that is different after each boot of the machine. The log uses it to detect that unsynced
     /// appends may have been lost.

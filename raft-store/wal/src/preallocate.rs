@@ -47,7 +47,9 @@ pub(crate) trait SegmentSource: Debug + Send {
 #[derive(Debug, Default)]
 pub(crate) struct Preallocator {
     pub(crate) state: Mutex<PreallocatorState>,
+    /// Wakes the preallocation thread.
     pub(crate) work: Condvar,
+    /// Whether `disk_full_reason` is set, so that callers can check without the lock.
     full: AtomicBool,
     /// Whether the next segment would use the space that is kept free.
     at_limit: AtomicBool,
@@ -76,8 +78,11 @@ pub(crate) struct PreallocatorState {
     disk_full_reason: Option<String>,
     /// Why the requested segment could not be created, if not because of a full disk.
     failure: Option<LogFailure>,
+    /// The number of segments prepared so far, for the statistics.
     prepared: u64,
+    /// Whether the thread must stop.
     pub(crate) closing: bool,
+    /// Whether the thread has exited.
     pub(crate) ended: bool,
 }
 
@@ -148,7 +153,7 @@ impl Preallocator {
         }
     }
 
-    /// Records the result of [`SegmentPool::prepare`].
+    /// Records the result of [`SegmentPool::prepare`]. `Ok(None)` means that the log is at its limit.
     pub(crate) fn record_attempt(
         &self,
         pool: &SegmentPool,

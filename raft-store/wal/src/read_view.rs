@@ -24,7 +24,8 @@ use crate::index::Index;
 use crate::record::{EntryId, LogEntry};
 use crate::stats::GroupLogStats;
 
-/// The number of stale operations allowed in the cache's eviction queue before they are removed.
+/// The number of stale operations allowed in the cache's eviction queue before they are removed, in
+/// addition to two for each cached entry. `shrink` tolerates as much spare capacity.
 const EVICTION_SLACK: usize = 64;
 /// The memory overhead of a cached entry in bytes: its queue slot, the payload's reference count, and
 /// allocator overhead.
@@ -71,6 +72,7 @@ pub(crate) struct GroupEntries {
     stored: Range<u64>,
     /// The entries cached in memory. They follow the entries that are only on disk.
     cached: VecDeque<Cached>,
+    /// The size of all the group's entries as the log stores them, whether or not they are cached.
     bytes: u64,
     /// The last committed entry, if no batch has recorded it yet.
     pub(crate) committed: Option<EntryId>,
@@ -166,6 +168,7 @@ pub(crate) struct View {
     /// The appends in eviction order, oldest first. Some may no longer have payloads in memory, because
     /// their entries were truncated or purged.
     eviction: VecDeque<Appended>,
+    /// The number of cached entries of all groups.
     cached: usize,
     cached_bytes: u64,
 }
@@ -255,8 +258,8 @@ impl View {
         }
     }
 
-    /// Evicts and returns the oldest payloads that exceed `limits`. Only operations up to `durable` are
-    /// evicted.
+    /// Evicts and returns the oldest payloads that exceed `limits`. Only operations with sequence numbers
+    /// up to `durable` are evicted.
     pub(crate) fn evict(&mut self, limits: CacheLimits, durable: u64) -> Vec<Cached> {
         let mut evicted = Vec::new();
         while let Some(&Appended { operation, group, at_ns }) = self.eviction.front()
