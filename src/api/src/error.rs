@@ -1,4 +1,6 @@
 //! The common error of the server's inner layers: what went wrong, and whether a write was applied.
+//!
+//! A request with an idempotency key may state a *validity*: the time after which no node may execute it.
 
 use std::fmt::Display;
 

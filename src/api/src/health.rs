@@ -4,6 +4,8 @@
 //! A voter counts only if it is caught up: it responds, and has every entry that was applied two seconds
 //! ago. A voter that is further behind does not keep its group writable when another one fails
 //! (`docs/design/placement.md`).
+//!
+//! Group 0 is the meta group, which stores the cluster's metadata and serves no keys.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};

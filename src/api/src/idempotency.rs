@@ -24,7 +24,8 @@ pub struct IdempotencyKey {
     pub caller: u64,
     /// The idempotency key chosen by the caller.
     pub name: Vec<u8>,
-    /// The cluster time at which the request stops being valid, in ms, if the client has stated one.
+    /// The cluster time (the meta group's replicated clock) at which the request stops being valid, in ms,
+    /// if the client has stated one.
     pub valid_until_ms: Option<u64>,
     /// The arguments as the client sent them. They are set if a retry of the same arguments may be
     /// converted to a different command, with a new seed, timestamp or TTL. The arguments then identify the
@@ -42,7 +43,7 @@ pub enum ReplyShape {
     Single,
     /// A [`Txn`].
     Txn,
-    /// A [`Branch`].
+    /// A [`Branch`], which compares keys and then executes one of two lists of commands.
     Branch,
 }
 
@@ -51,8 +52,8 @@ pub enum ReplyShape {
 pub struct Unwrapped {
     /// The reply to the command itself.
     pub reply: Reply,
-    /// If the reply is stored in an idempotency record: the group that executed the command, and the group
-    /// time (ms) at which it did.
+    /// If the reply is stored in an idempotency record: the group that executed the command, and the time
+    /// on that group's replicated clock (ms) at which it did.
     pub stored_at: Option<(GroupId, u64)>,
 }
 
@@ -75,6 +76,7 @@ impl IdempotencyKey {
         let first = command.key().ok_or_else(|| Error::not_applied(ErrorKind::BadRequest, no_key))?;
         let record_key = self.record_key(first, position);
 
+        // Every command is expressed as a branch, and `ReplyShape::unwrap` undoes that for the reply.
         let (branch, shape) = match command {
             Command::Branch(branch) => (branch, ReplyShape::Branch),
             Command::Txn(Txn { watched: compared, commands: then, .. }) => {
@@ -101,8 +103,10 @@ impl IdempotencyKey {
     /// Returns the key of the record, for a request whose first key is `first`. Each write of a batch has its
     /// own record, whose key depends on its `position`.
     pub fn record_key(&self, first: &Key, position: Option<usize>) -> Key {
-        // Each owner has its own share of the memory budget for records. Users whose ids map to the same
-        // owner have one share in common. Owner 0 stands for a cluster without tokens.
+        // The owner is a small number in the record's key, below `IDEMPOTENCY_RECORDS`, the bit that marks
+        // the namespaces of records. Each owner has its own share of the memory budget for records. Users
+        // whose ids map to the same owner have one share in common. Owner 0 is the user `default`, as in a
+        // cluster without tokens.
         let owner = match self.caller {
             0 => 0,
             caller => 1 + (caller % u64::from(IDEMPOTENCY_RECORDS - 1)) as u16,

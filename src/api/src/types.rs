@@ -923,6 +923,7 @@ pub fn content_of(content_type: Option<&[u8]>, bytes: &Bytes) -> Result<Content,
     let Some(content_type) = content_type else { return Ok(Content::Octets) };
     let media_type = std::str::from_utf8(content_type).map_err(|_| ContentTypeError::Type)?.trim();
     match normalize_media_type(media_type).as_str() {
+        // The form type is what `curl -d` sends by default, so it says nothing about the value.
         "application/octet-stream" | "application/x-www-form-urlencoded" => Ok(Content::Octets),
         "application/json" => json_content(bytes),
         "text/plain" | "text/plain;charset=utf-8" if std::str::from_utf8(bytes).is_ok() => Ok(Content::Text),
@@ -937,6 +938,9 @@ pub fn normalize_media_type(media_type: &str) -> String {
 
 fn json_content(bytes: &Bytes) -> Result<Content, ContentTypeError> {
     let raw: &RawValue = serde_json::from_slice(bytes).map_err(ContentTypeError::Json)?;
+
+    // `Content::Json` is for JSON other than a string, and `Content::Text` has no quotes. A JSON string
+    // keeps its bytes only as a value of a named media type.
     match raw.get().starts_with('"') {
         true => Ok(Content::Media(Bytes::from_static(b"application/json"))),
         false => Ok(Content::Json),
