@@ -1,4 +1,8 @@
 //! The reasons why the state machine rejects a command.
+//!
+//! Several concern *idempotency records*. A group stores the reply to a request with an idempotency key in
+//! such a record, so that a retry gets the same reply and is not executed again. The request states its
+//! *validity*, the period during which it may be retried.
 
 use std::borrow::Cow;
 
@@ -59,8 +63,8 @@ pub enum Rejection {
     /// such as `NOGROUP`.
     #[error("{0}")]
     InvalidState(Cow<'static, str>),
-    /// The group has reached its limit of invalidations, or of large values that are being transferred. Old
-    /// ones are removed soon.
+    /// The group has reached its limit of invalidations (pending deletions of all keys with a tag or
+    /// prefix), or of large values that are being transferred. Old ones are removed soon.
     #[error("too many invalidations or staged values are stored; retry later")]
     TooMany,
     /// The idempotency key was already used for a different request.
@@ -91,7 +95,8 @@ pub enum Rejection {
     NamespaceMismatch {
         /// The first namespace about which they disagree.
         namespace: NamespaceId,
-        /// The epoch of the namespace's last change, as the group knows it.
+        /// The epoch of the namespace's last change, as the group knows it. The epoch is a counter that
+        /// increases with every change of a namespace.
         changed_at: u64,
     },
     /// The write requires a distributed lock, but that lock has expired or has another fencing token.

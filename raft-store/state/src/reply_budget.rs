@@ -35,6 +35,7 @@ pub struct ReplyBudget {
     /// Set by `reserve_elements`. If a later charge fails, `used_bytes` is raised to this, because the
     /// command has already done the work of selecting those elements.
     reserved_bytes: usize,
+    /// Whether `charge_work` enforces its limit.
     limits_work: bool,
     /// The work of the commands before the current one.
     earlier_work_bytes: usize,

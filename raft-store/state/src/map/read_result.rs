@@ -1,4 +1,7 @@
 //! The types that select what a read returns and carry its result, and their wire encoding.
+//!
+//! An entry's times are in *group time*: the replicated clock of its group, which advances with the log and
+//! alone determines expiry.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, Decoder, put_bytes, put_option, put_u64, put_varint};
@@ -125,7 +128,7 @@ pub struct Entry {
     pub len: u64,
     /// The content type of the value.
     pub content: Content,
-    /// The group's version when the entry last changed.
+    /// The value of the group's version counter when the entry last changed.
     pub version: u64,
     /// The group time when the entry expires (ms), or `None` if it never expires.
     pub expiry_time: Option<u64>,
@@ -164,7 +167,9 @@ impl Entry {
 
     /// Returns whether the entry is a large collection that was read without its elements.
     pub fn is_omitted(&self) -> bool {
-        // `Collection::is_empty` would not do: it is false for a decoded stream without entries.
+        // `len` is the size of the real collection, so a `content` that is far smaller is only its empty
+        // placeholder. `Collection::is_empty` would not do: it is false for a decoded stream without
+        // entries.
         let Content::Collection(collection) = &self.content else { return false };
         self.len > SMALL_COLLECTION_BYTES_MAX as u64
             && collection.encoded_len() < SMALL_COLLECTION_BYTES_MAX / 2

@@ -20,6 +20,9 @@
 //!
 //! The encoding is canonical: varints have their shortest form, and nothing is written that a flag can
 //! express. [`Record::read`] rejects anything else, so the records in a page are known to be valid.
+//!
+//! A *page* is the byte buffer in which a leaf of a slot's B⁺-tree stores its records. *Group time* is the
+//! group's replicated clock, and *tags* are labels by which clients invalidate many keys at once.
 
 use bytes::Bytes;
 use quorate_primitives::codec::{DecodeError, put_varint};
@@ -34,7 +37,9 @@ use crate::command::{Content, Tags, are_tags, tags_in};
 
 /// The longest value that is stored in a page. A longer one has an allocation of its own, which reads share.
 pub(super) const INLINE_VALUE_BYTES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
-/// Most bytes of a record in a page besides its key: flags, lengths, four numbers, media type, value.
+/// Most bytes of a record in a page besides its key. The terms are, in order: flags, namespace, key length,
+/// four numbers (version and times), the three bytes before a media type, media type, length of the tags,
+/// tags, value length, value.
 pub(super) const BESIDES_KEY_BYTES_MAX: usize =
     1 + 2 + 3 + 4 * 10 + 3 + CONTENT_TYPE_BYTES_MAX + 2 + TAGS_BYTES_MAX + 7 + INLINE_VALUE_BYTES_MAX;
 
@@ -42,6 +47,7 @@ pub(super) const BESIDES_KEY_BYTES_MAX: usize =
 /// The limit only keeps sums of corrupt lengths from overflowing.
 const COLLECTION_BYTES_MAX: usize = 1 << 48;
 
+/// The flag bits that hold the content type: 0 for raw bytes, 1 for JSON, 2 for text, or `MEDIA`.
 const CONTENT_BITS: u8 = 0b0011;
 const HAS_EXPIRY_TIME: u8 = 0b0100;
 const WAS_MODIFIED: u8 = 0b1000;
@@ -52,6 +58,7 @@ const IS_COLLECTION: u8 = 0b1000_0000;
 /// A collection has no content type, so one of the two content bits is reused to say that it has field
 /// expiry times.
 const HAS_FIELD_EXPIRY_TIME: u8 = IS_COLLECTION | 1;
+/// The content type of a value with an explicit media type. The flags also have it if the value has tags.
 const MEDIA: u8 = 3;
 
 /// The version and the times of an entry.
@@ -198,6 +205,7 @@ impl<'a> Record<'a> {
         Self::read(bytes).expect("records are validated before they are stored in a page")
     }
 
+    /// Returns whether the value is too long for a page, and so has an allocation of its own.
     pub(crate) fn is_large(&self) -> bool {
         self.value_len > INLINE_VALUE_BYTES_MAX
     }
@@ -267,6 +275,7 @@ impl RecordValue<'_> {
     /// An empty placeholder for when the entry's `Content`, such as a collection, is the value.
     pub(crate) const NONE: Self = Self::Borrowed(&[]);
 
+    /// Returns the collection in `content` as the value, or else `self`.
     pub(super) fn of_content(self, content: &Content) -> Self {
         if let Content::Collection(collection) = content {
             Self::Collection(collection.clone())

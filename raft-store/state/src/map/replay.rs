@@ -7,9 +7,9 @@
 //! logs in the same way, page by page (Mohan et al., "ARIES", 1992).
 //!
 //! A run ends at any other command, and wherever an expired key must be removed. There are no runs while
-//! the map has state that a `Set` must check or change, such as a fill lease that it would revoke. The last
-//! entries of the log are applied one by one, because their senders have not acknowledged the replies yet,
-//! so those must be computed and stored.
+//! the map has state that a `Set` must check or change, such as a fill lease (a client's exclusive right to
+//! fetch a missing key) that it would revoke. The last entries of the log are applied one by one, because
+//! their senders have not acknowledged the replies yet, so those must be computed and stored.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,8 @@ const PARALLEL_WRITES_MIN: usize = if cfg!(test) { 4 } else { 1024 };
 pub struct ReplayEntry {
     entry: CommandBatch,
     commands: Vec<Command>,
+    /// The proposals in the entry. A proposal is one attempt of a node, its sender, to execute some
+    /// commands.
     proposals: Vec<TaggedProposal>,
     /// The slot and hash of each key, if all commands are `Set` commands that always succeed.
     locations: Option<Vec<(Slot, KeyHash)>>,
@@ -80,12 +82,14 @@ impl TtlMap {
         apply_run(&mut self.keyspace, run);
     }
 
-    /// Returns the earliest group time at which a log entry would remove an expired key.
+    /// Returns the earliest group time (the group's replicated clock) at which a log entry would remove an
+    /// expired key.
     fn first_expiry(&self) -> u64 {
         self.next_expiry_time().unwrap_or(u64::MAX)
     }
 
-    /// Returns whether a log entry consists only of `Set` commands that will succeed.
+    /// Returns whether a log entry consists only of `Set` commands that will succeed, and the map has no
+    /// state that they must check or change.
     fn can_parallelise(&self, decoded: &ReplayEntry) -> bool {
         let has_leases = has_fill_leases(&self.keyspace);
         if self.txns.has_locked_keys()
@@ -124,6 +128,7 @@ impl TtlMap {
 /// Returns for each entry whether later entries acknowledge all its proposals. No sender can then request
 /// its replies, so they need not be computed.
 fn acknowledged_entries(entries: &[ReplayEntry]) -> Vec<bool> {
+    // For each sender, the sequence number below which the later entries acknowledge all its proposals.
     let mut acknowledged_below = BTreeMap::new();
     let mut is_acknowledged = vec![false; entries.len()];
     for (index, entry) in entries.iter().enumerate().rev() {

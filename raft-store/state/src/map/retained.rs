@@ -14,8 +14,9 @@ use super::slot_tree::SlotTable;
 use crate::key_hash::hash_of;
 
 impl TtlMap {
-    /// Estimates the bytes that this frozen view does not share with `current`, a later view of the same map.
-    /// The time is proportional to the number of pages in the slots that have changed.
+    /// Estimates the bytes that this frozen view does not share with `current`, a later view of the same
+    /// map. Without `current`, all entries count. The time is proportional to the number of pages in the
+    /// slots that have changed.
     pub fn retained_bytes(&self, current: Option<&Self>) -> u64 {
         let mut bytes = 0;
         for slot in 0..SLOTS {

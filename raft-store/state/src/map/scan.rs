@@ -102,7 +102,8 @@ impl Position {
         Self { slot, hash }
     }
 
-    /// Returns the scan position that directly follows this one.
+    /// Returns the scan position that directly follows this one. The last position wraps around to the
+    /// first.
     pub fn after(self) -> Self {
         match self.hash.checked_add(1) {
             Some(hash) => Self { hash, ..self },
@@ -133,8 +134,8 @@ impl Position {
 }
 
 impl<'a> KeyView<'a> {
-    /// Returns the next page of a scan, as of group time. Returns `None` if the group does not own all of its
-    /// slots.
+    /// Returns the next page of a scan, without the keys that have expired by the group's replicated clock.
+    /// Returns `None` if the group does not own all of its slots.
     pub fn scan(&self, request: &ScanRequest) -> Option<KeyPage> {
         if !self.owns(&request.slots) {
             return None;
@@ -178,6 +179,7 @@ impl<'a> KeyView<'a> {
         from: Position,
         last: Slot,
     ) -> impl Iterator<Item = (Position, FoundRecord<'a>)> {
+        // The namespaces from `IDEMPOTENCY_RECORDS` up are internal to the server.
         let is_clients = move |found: &FoundRecord<'_>| {
             found.record.key.namespace < IDEMPOTENCY_RECORDS && self.is_alive(found)
         };
@@ -222,7 +224,10 @@ struct ScanPageBuilder {
     page: KeyPage,
     /// The position of the last entry that was visited.
     last: Option<Position>,
+    /// The entries visited so far, whether or not they match. A long key counts as several, because it is
+    /// hashed.
     visited: usize,
+    /// The size of the keys and uncompressed values in the page.
     bytes: usize,
 }
 

@@ -122,6 +122,8 @@ impl FromIterator<Slot> for SlotSet {
 impl FromIterator<SlotSpan> for SlotSet {
     fn from_iter<I: IntoIterator<Item = SlotSpan>>(spans: I) -> Self {
         let mut words = [0; WORDS];
+
+        // Set the bits of a span one word at a time. `first | 63` is the last slot in the word of `first`.
         for (mut first, last) in spans {
             while first <= last {
                 let end = last.min(first | 63);

@@ -143,7 +143,7 @@ impl Slots {
         Some(table)
     }
 
-    /// Moves in all entries of `other`. No slot may have entries in both.
+    /// Moves in all entries of `other`, but not its tombstone versions. No slot may have entries in both.
     pub(crate) fn extend(&mut self, other: Self) {
         self.totals.usage.add_all(&other.totals.usage);
         self.totals.used += other.totals.used;
@@ -227,6 +227,7 @@ impl Slots {
     }
 }
 
+/// Returns the number of a slot's page, and the slot's index in that page.
 fn address(slot: Slot) -> (usize, usize) {
     (usize::from(slot) / PAGE_SLOTS, usize::from(slot) % PAGE_SLOTS)
 }

@@ -4,6 +4,9 @@
 //! Staged values are replicated like the entries, so a transfer continues after a leader change. If a
 //! transfer fails, its sender aborts it, which drops the chunks. If the sender cannot, the leader aborts
 //! the transfer after [`STAGED_VALUE_TTL_MS`] without progress.
+//!
+//! Times are in *group time*, the group's replicated clock. A transfer has the same type of ID as a
+//! transaction. `mutant!` marks a deliberate bug that tests must detect; normal builds do not contain it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +43,8 @@ struct StagedValue {
 }
 
 impl StagedValues {
-    /// Applies a [`Stage`]. Returns the number of chunks that the value has.
+    /// Applies a [`Stage`]. Returns the number of chunks that the value has, or 0 if the transfer is
+    /// unknown. A chunk that is not the next one is ignored, so chunks may be repeated or reordered.
     pub(crate) fn append(&mut self, command: &Stage, keyspace: &Keyspace) -> Result<u64, Rejection> {
         let Stage { id, sequence, start, chunk } = command;
         if let Some(start) = start
@@ -140,7 +144,8 @@ impl StagedValues {
         }
     }
 
-    /// Drops the values that a committed transaction has written, or the value of an aborted transfer.
+    /// If `commits` is true, `id` names a transaction, and this drops the values that it has written.
+    /// Otherwise, if `id` names a transfer, this drops that transfer's value.
     pub(super) fn finish(&mut self, id: TxnId, commits: bool, keyspace: &mut Keyspace) {
         if commits {
             self.0.retain(|_, staged| staged.prepared_by != Some(id));
@@ -169,6 +174,8 @@ impl StagedValues {
             .sum()
     }
 
+    /// Encodes the staged values for a snapshot. Large parts are queued in `detached`, to be written
+    /// separately.
     pub(crate) fn put(&self, out: &mut Vec<u8>, detached: &mut DetachedValues) {
         put_varint(out, self.0.len() as u64);
         for (id, staged) in &self.0 {

@@ -2,10 +2,10 @@
 //! transaction check that an absent key was not created and deleted again since it was read, as `WATCH`
 //! requires, without keeping a tombstone for each key.
 //!
-//! A client that finds a key absent remembers the group's revision `v`. Any later write gives the key a
-//! higher version, which is recorded here when the key is removed. The key was therefore absent throughout
-//! if it is absent now and its slot's tombstone version is at most `v`. Another key in the slot can make
-//! this check fail spuriously, but it never succeeds wrongly.
+//! A client that finds a key absent remembers the group's revision `v`, the current value of its version
+//! counter. Any later write gives the key a higher version, which is recorded here when the key is removed.
+//! The key was therefore absent throughout if it is absent now and its slot's tombstone version is at most
+//! `v`. Another key in the slot can make this check fail spuriously, but it never succeeds wrongly.
 //!
 //! A cross-group transaction is an exception: it reserves its versions when it prepares, so a write that
 //! commits after the read may have a version below `v`. Such a commit therefore records its own revision

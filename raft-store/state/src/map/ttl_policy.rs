@@ -56,8 +56,9 @@ fn mixed(number: u64) -> u64 {
 }
 
 impl Keyspace {
-    /// Returns the expiry time that a key gets if it is written now. `current` is the stamp of its visible
-    /// entry.
+    /// Returns the expiry time that a key gets if it is written now. `current` is the stamp (version and
+    /// times) of its visible entry. Only a default TTL and a `JitteredMs` are capped and jittered here.
+    /// `cap_expiry_time` applies the maximum TTL to the others.
     pub(crate) fn expiry_time(
         &self,
         at: KeyLocation<'_>,
@@ -78,6 +79,8 @@ impl Keyspace {
                 return expiry.expiry_time(now_ms, old);
             }
         };
+
+        // The write will get the next version, which seeds the jitter.
         let ttl_ms = policy.with_jitter(ttl_ms?.min(policy.max_ms.unwrap_or(u64::MAX)), self.version() + 1);
         Expiry::AfterMs(ttl_ms).expiry_time(now_ms, old)
     }

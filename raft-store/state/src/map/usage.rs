@@ -30,14 +30,16 @@ pub struct Usage {
     pub lock_bytes: u64,
     /// The number of entries that have an expiry time.
     pub expiring: u64,
-    /// The sum of the entries' expiry times, in ms of group time. The expiry time of an idempotency record
-    /// counts once for each byte of the record. When the budget for records is full, the group can then
-    /// compute when enough bytes will have expired.
+    /// The sum of the entries' expiry times, in ms of group time (the group's replicated clock). The expiry
+    /// time of an idempotency record, which is the stored reply to a request that may be retried, counts
+    /// once for each byte of the record. When the budget for records is full, the group can then compute
+    /// when enough bytes will have expired.
     pub expiry_time_sum_ms: u128,
 }
 
 impl Usage {
     fn one(namespace: NamespaceId, EntrySummary { expiry_time, bytes, is_lock, .. }: EntrySummary) -> Self {
+        // `IDEMPOTENCY_RECORDS` is the bit that marks the internal namespaces of those records.
         let weight = if namespace & IDEMPOTENCY_RECORDS == 0 { 1 } else { bytes };
         let expiry_time_sum_ms =
             expiry_time.map_or(0, |expiry_time| u128::from(expiry_time) * u128::from(weight));
@@ -190,12 +192,15 @@ pub(super) fn field_index_cost(key: KeyRef<'_>, field_expiry_time: Option<u64>) 
     field_expiry_time.map_or(0, |_| FIELD_EXPIRY_TIME_OVERHEAD_BYTES + key.user_key.len() as u64)
 }
 
+/// Returns the cost of an entry in bytes. `head_len` is the size of its record (its encoding) without the
+/// value.
 pub(super) fn cost_of_parts(head_len: usize, value_len: usize, has_expiry_time: bool) -> u64 {
     let expiry_time = if has_expiry_time { EXPIRY_TIME_OVERHEAD_BYTES } else { 0 };
     let large = if value_len > INLINE_VALUE_BYTES_MAX { LARGE_VALUE_OVERHEAD_BYTES } else { 0 };
     (head_len + value_len) as u64 + ENTRY_OVERHEAD_BYTES + expiry_time + large
 }
 
+/// Returns what a record counts towards the usage, and so what its removal must subtract.
 pub(super) fn removed_entry(record: &Record<'_>) -> EntrySummary {
     EntrySummary {
         expiry_time: record.stamp.expiry_time,

@@ -19,6 +19,8 @@ impl TtlMap {
     pub fn validate(&self) -> Result<(), &'static str> {
         // Scanning all slots is the slowest part of validation, so collect the tables once.
         let tables: Vec<_> = self.keyspace.slots().tables().collect();
+
+        // The slots that may have entries: the owned ones, and those that are migrating in or out.
         let used = used_slots(self.keyspace.owned(), &self.txns, &self.incoming);
         tables.iter().try_for_each(|(slot, table)| self.validate_table(*slot, table))?;
         self.keyspace.expiry_index().validate()?;
@@ -34,6 +36,8 @@ impl TtlMap {
             usage.add_all(table.usage());
         }
 
+        // A key that a transaction has locked must not expire, so it is in neither the expiry index nor the
+        // field index, which lists the hashes with expiring fields.
         let mut expiry_items: Vec<ExpiryItem> = entries()
             .filter(|(_, found)| self.txns.key_lock(found.record.key.into()).is_none())
             .filter_map(|(slot, found)| found.expiry_item(slot))

@@ -20,6 +20,8 @@ pub(super) fn read(
     input: &mut Decoder,
     budget: &mut DecodeBudget,
 ) -> Result<Collection, DecodeError> {
+    // Only the types that pack all elements into one string use this, so the default is harmless for the
+    // others.
     let encoding = match value_type {
         value_type::HASH_ZIPMAP => PackedEncoding::Zipmap,
         value_type::SET_INTSET => PackedEncoding::Intset,
@@ -158,6 +160,7 @@ impl SortedSetLoader {
 }
 
 /// Reads a score as Redis 3 and older wrote it.
+/// The first byte is the length of the score's text, except for three special values.
 fn text_score(input: &mut Decoder) -> Result<f64, DecodeError> {
     match input.u8()? {
         253 => Ok(f64::NAN),

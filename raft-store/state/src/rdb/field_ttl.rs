@@ -9,8 +9,11 @@ use super::listpack::{PackedElements, PackedEncoding};
 use super::strings::{count, number, put_length, put_string, string};
 use crate::collection::{Dict, Hash};
 
+/// The RDB type code of Valkey's hash with field expiry times. Redis uses this code differently.
 pub(super) const VALKEY_HASH: u8 = 22;
+/// The RDB type code of Redis's hash with field expiry times, stored field by field.
 pub(super) const HASH: u8 = 24;
+/// Like `HASH`, but stored as one listpack of field, value and expiry time, which is 0 for no TTL.
 pub(super) const HASH_LISTPACK: u8 = 25;
 /// Valkey's expiry time value for a field without a TTL.
 const NEVER: u64 = u64::MAX;

@@ -77,6 +77,7 @@ pub enum RdbFileError {
     SlotImport,
 }
 
+/// The length of the file's header: `REDIS` and a version of four digits, or `VALKEY` and one of three.
 const MAGIC_BYTES: usize = 9;
 /// The first version with a checksum at the end.
 const VERSION_WITH_CHECKSUM: u16 = 5;
@@ -103,6 +104,7 @@ pub(super) mod opcode {
 /// Incrementally decodes an RDB file from chunks of any size.
 #[derive(Debug, Default)]
 pub struct RdbReader {
+    /// The input that is not decoded yet, except for `chunks`.
     rest: Bytes,
     /// The chunks that have arrived after `rest`, and are not appended to it yet.
     chunks: Vec<Bytes>,
@@ -112,9 +114,11 @@ pub struct RdbReader {
     /// After an incomplete item, decoding is not retried until this many bytes are available.
     retry_at_bytes: usize,
     offset: u64,
+    /// The file's RDB version, or 0 until its header is read.
     version: u16,
     is_valkey: bool,
     database: u32,
+    /// The checksum of the bytes that have been decoded.
     checksum: u64,
 }
 
@@ -186,6 +190,7 @@ impl RdbReader {
         }
     }
 
+    /// Reads the file's header, which yields no item. The inner error means that more input is needed.
     fn read_header(
         &mut self,
         input: &mut Decoder,
@@ -249,6 +254,7 @@ impl RdbReader {
                 value_type => value_type,
             };
 
+            // A budget of zero still allows one string of the largest size.
             let key = string(input, &mut DecodeBudget::new(0, 0))?;
             let database = self.database;
             if let Some(type_name) = unsupported::skip_value(value_type, input)? {
@@ -277,5 +283,6 @@ impl RdbReader {
     }
 }
 
+/// The reasons in `DecodeError::Invalid` that `next_item` converts into errors of their own.
 const CHECKSUM: &str = "checksum";
 const SLOT_IMPORT: &str = "slot import";

@@ -38,6 +38,9 @@ impl PackedElements {
     pub(super) fn new(encoding: PackedEncoding, bytes: Bytes) -> Result<Self, DecodeError> {
         let mut input = Decoder::new(bytes);
         let mut integer_bytes = 0;
+
+        // Skip the header: the total size and the count of a listpack; the total size, the offset of the
+        // last element and the count of a ziplist; the count of a zipmap.
         match encoding {
             PackedEncoding::Listpack => drop(input.take(size_of::<u32>() + size_of::<u16>())?),
             PackedEncoding::Ziplist => drop(input.take(2 * size_of::<u32>() + size_of::<u16>())?),
@@ -76,6 +79,9 @@ impl PackedElements {
     }
 }
 
+/// Reads a listpack element. Its first byte selects, in the order of the match: a 7-bit integer, a string
+/// with a 6-bit length, a 13-bit integer, a string with a 12-bit or 32-bit length, or an integer of 2, 3, 4
+/// or 8 bytes. Integers are returned as decimal text.
 fn listpack_element(input: &mut Decoder) -> NextElement {
     let before = input.remaining();
     let first = input.u8()?;
@@ -96,12 +102,17 @@ fn listpack_element(input: &mut Decoder) -> NextElement {
         0xf1..=0xf4 => text(integer(input, [2, 3, 4, 8][usize::from(first - 0xf1)])?),
         _ => return Err(DecodeError::Invalid("listpack")),
     };
+
+    // Skip the element's trailing length, which takes 1 to 5 bytes. Redis uses it to iterate backwards.
     let len = before - input.remaining();
     let bytes_of_len = [128, 16_383, 2_097_151, 268_435_455].iter().filter(|limit| len >= **limit).count();
     input.take(1 + bytes_of_len)?;
     Ok(Some(element))
 }
 
+/// Reads a ziplist element. It begins with the previous element's length: one byte, or `0xfe` and four
+/// more. The next byte selects a string with a length of 6, 14 or 32 bits (big-endian), an integer of the
+/// given size, or an integer from 0 to 12 that the byte itself contains.
 fn ziplist_element(input: &mut Decoder) -> NextElement {
     match input.u8()? {
         END => return Ok(None),

@@ -301,7 +301,9 @@ fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
 /// names, and pending entries share their consumer's name.
 #[derive(Debug)]
 struct DecodeBudget {
+    /// The bytes that decompression has produced so far.
     decompressed: usize,
+    /// The bytes charged so far for the elements of the decoded value.
     stored: usize,
     stored_max: usize,
 }

@@ -61,9 +61,17 @@ pub(super) fn value(value_type: u8, is_valkey: bool, input: &mut Decoder) -> Ski
 
 /// Skips a stream value, following the layout that `stream::read` decodes.
 fn stream(value_type: u8, input: &mut Decoder) -> Skipped {
+    // A stream has its length and last ID, and from `STREAM_2` on also its first ID, highest deleted ID and
+    // number of added entries. A consumer group has its last delivered ID, and from `STREAM_2` on the
+    // number of entries read. An ID is two numbers.
     let (stream_counters, group_counters) = if value_type == value_type::STREAM { (3, 2) } else { (8, 3) };
+
+    // The entries: pairs of a first ID and a listpack.
     each(input, pair)?;
     numbers(input, stream_counters)?;
+
+    // The consumer groups: name, counters, pending entries (ID, delivery time and count), and consumers
+    // (name, times, pending IDs).
     each(input, |input| {
         skip_string(input)?;
         numbers(input, group_counters)?;

@@ -19,9 +19,11 @@ use crate::collection::stream::group_tables::{
 use crate::collection::stream::{EntryStream, ID_BYTES, StreamId};
 
 const INVALID: DecodeError = DecodeError::Invalid("stream");
+/// The flag of an entry that was deleted, but is still in its listpack.
 const IS_DELETED: i64 = 1;
 /// Marks an entry that has the same field names as the master entry.
 const HAS_MASTER_FIELDS: i64 = 2;
+/// The most entries that are written into one listpack.
 const ENTRIES_MAX: usize = 100;
 /// The entries-read value of a group that means "unknown". Redis then computes it.
 const READ_UNKNOWN: u64 = u64::MAX;
@@ -135,6 +137,7 @@ fn read_group(
         number(input)?; // Entries read, which is derived from the last delivered ID.
     }
 
+    // The delivery time and count of each pending entry. Its consumer follows later in the input.
     let mut delivered = BTreeMap::new();
     for _ in 0..count(input)? {
         budget.store(PENDING_HEAD_BYTES)?;
@@ -267,6 +270,7 @@ struct ListpackWriter {
 impl ListpackWriter {
     const HEAD_BYTES: usize = size_of::<u32>() + size_of::<u16>();
 
+    /// Appends an integer: as one byte if it has 7 bits, and otherwise as `0xf4` and 8 bytes.
     fn put_integer(&mut self, number: i64) {
         let from = self.bytes.len();
         match u8::try_from(number) {
@@ -279,6 +283,7 @@ impl ListpackWriter {
         self.put_back_length(from);
     }
 
+    /// Appends a string, after a prefix with a length of 6, 12 or 32 bits.
     fn put_string(&mut self, string: &[u8]) {
         let from = self.bytes.len();
         match string.len() {

@@ -8,10 +8,13 @@ use super::DecodeBudget;
 /// A decoded length prefix.
 enum Length {
     Plain(u64),
-    /// A specially encoded string (an integer or LZF) follows.
+    /// A specially encoded string follows: for 0, 1 and 2 an integer of 1, 2 or 4 bytes, and for 3 the
+    /// compressed length, the original length and the LZF data.
     Special(u8),
 }
 
+/// Reads a length prefix. Its top two bits select a length of 6 bits, 14 bits, 32 or 64 bits, or a special
+/// encoding.
 fn length(input: &mut Decoder) -> Result<Length, DecodeError> {
     let first = input.u8()?;
     Ok(match first >> 6 {
@@ -74,7 +77,8 @@ pub(super) fn string(input: &mut Decoder, budget: &mut DecodeBudget) -> Result<B
     }
 }
 
-/// The most output bytes that one LZF input byte can produce.
+/// An upper bound of the output bytes that one LZF input byte can produce. A back reference takes at least
+/// 2 bytes, and produces at most 264.
 const EXPANSION_MAX: u64 = 132;
 
 /// Decompresses LZF (M. Lehmann): literal runs and back references.
@@ -91,6 +95,9 @@ fn lzf_decompress(mut compressed: &[u8], len: u64) -> Result<Bytes, DecodeError>
             return Err(INVALID);
         }
 
+        // A control byte has 3 bits of `count` and 5 of `far`. With a `count` of 0, `far + 1` literal bytes
+        // follow. Otherwise `count + 2` bytes are copied, a `count` of 7 is extended by the next byte, and
+        // `far` is the high part of the distance.
         let count = usize::from(first >> 5);
         let far = usize::from(first & 0x1f);
         if count == 0 {

@@ -37,7 +37,8 @@ pub(super) fn skip_key_metadata(input: &mut Decoder) -> Result<(), DecodeError> 
     Ok(())
 }
 
-/// Skips numbers and strings, each preceded by its opcode.
+/// Skips numbers and strings, each preceded by its opcode: 0 for the end, 1 and 2 for a signed or unsigned
+/// integer, 3 and 4 for floats, and 5 for a string.
 fn skip_module_fields(input: &mut Decoder) -> Result<(), DecodeError> {
     loop {
         match number(input)? {

@@ -35,6 +35,8 @@ pub struct RdbWriter {
 impl RdbWriter {
     /// Starts a file with its header.
     pub fn start(out: &mut Vec<u8>, format: RdbFormat) -> Self {
+        // The header states the RDB version. `STREAM_VERSION` is that of Redis 7.0, and `FIELD_TTL_VERSION`
+        // that of 7.4.
         let magic = match format {
             RdbFormat::Redis70 => format!("REDIS{STREAM_VERSION:04}"),
             RdbFormat::Redis74 => format!("REDIS{FIELD_TTL_VERSION:04}"),

@@ -24,6 +24,7 @@ use crate::map::{
     Transactions, invalidated, put_invalidated, put_slot_set, put_txns, slot_set, txns, used_slots,
 };
 
+/// Names the format byte in a decoding error, so that the validator can recognise an unknown format.
 pub(super) const FORMAT_NAME: &str = "snapshot format";
 const MAGIC: &[u8; 4] = b"QMAP";
 /// The snapshot format version, which covers the chunks and the records in them.
@@ -33,12 +34,15 @@ const FORMAT: u8 = 1;
 #[derive(Debug, Default)]
 pub(super) struct Header {
     pub(super) head: MapHeader,
+    /// The number of entries in the snapshot.
     pub(super) keys: u64,
     /// The slots from which keys were removed, in order, each with the highest version among its removed
     /// keys.
     pub(super) removed: Vec<(Slot, u64)>,
     pub(super) txns: Transactions,
+    /// The state of a slot migration to this group.
     pub(super) incoming: IncomingMigration,
+    /// The invalidations: logical deletions of all keys with a tag or prefix.
     pub(super) invalidations: InvalidationTable,
     pub(super) staged: StagedValues,
     pub(super) sessions: Sessions,

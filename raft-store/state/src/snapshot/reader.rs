@@ -75,6 +75,7 @@ pub fn read_all(readers: u32, chunks: &[Vec<u8>]) -> Result<TtlMap, DecodeError>
 /// One reader's work: a range of slots whose entries begin in these chunks, and may end in later ones.
 struct ReadTask {
     chunks: Range<u32>,
+    /// The slots to load: those above `after`, up to and including `through`.
     span: Span,
 }
 

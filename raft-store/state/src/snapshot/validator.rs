@@ -41,7 +41,8 @@ pub struct SnapshotValidator<'a> {
 }
 
 impl<'a> SnapshotValidator<'a> {
-    /// Creates a validator that accepts what [`read`](super::read) accepts with the same `exempt` keys.
+    /// Creates a validator that accepts what [`read`](super::read) accepts with the same `exempt` keys. An
+    /// operator has marked those for removal, so their values are not validated.
     pub fn new(exempt: &'a [Key]) -> Self {
         Self {
             header_reader: HeaderReader::discarding(),

@@ -11,6 +11,9 @@
 //! commands again as a new proposal.
 //!
 //! The query goes to the group that the proposal was sent to, so sessions stay here when slots migrate.
+//!
+//! Times are in *group time*, the group's replicated clock. `mutant!` marks a deliberate bug that tests
+//! must detect; normal builds do not contain it.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +50,8 @@ struct Session {
 #[derive(Debug, Clone)]
 struct Record {
     outcome: Outcome,
-    /// What the record counts towards [`SESSION_BYTES_MAX`].
+    /// What the record counts towards [`SESSION_BYTES_MAX`]. Each reply counts with at least
+    /// `SESSION_REPLY_BYTES_MIN`, so that log replay knows the size without computing short replies.
     bytes: usize,
 }
 
@@ -153,7 +157,9 @@ impl Sessions {
         self.touch(id.sender, now_ms).insert(id.sequence, record);
     }
 
-    /// Applies [`Recover`](crate::command::Recover).
+    /// Applies [`Recover`](crate::command::Recover). `Decided(false)` means that the proposal was not
+    /// applied and never will be, `Locked` that the sender must query again, and `Missing` that the outcome
+    /// is no longer known.
     pub(crate) fn recover(&mut self, id: ProposalId, now_ms: u64) -> Result<Reply, Rejection> {
         let session = self.touch(id.sender, now_ms);
         if id.sequence < session.forgotten_below {

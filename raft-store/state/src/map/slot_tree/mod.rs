@@ -29,7 +29,7 @@ use crate::key_hash::{KeyHash, KeyRef};
 /// The most children of a branch. A write after a freeze copies up to this many addresses at each level.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// The entries of one slot, and their usage.
+/// The entries of one slot, and their usage (their number and size) by namespace.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SlotTable {
     root: TableBranch,
@@ -105,7 +105,7 @@ impl SlotTable {
         Some(self.find_by_stamp(hash, |stamp| stamp.expiry_time == Some(expiry_time))?.record.key)
     }
 
-    /// Returns the first entry with this hash whose stamp matches.
+    /// Returns the first entry with this hash whose stamp (its version and times) matches.
     pub(super) fn find_by_stamp(
         &self,
         hash: KeyHash,
@@ -135,6 +135,8 @@ impl SlotTable {
         if let Some((old, _)) = old {
             self.usage.remove(key.namespace, old);
         }
+
+        // Remove the levels that have only one branch.
         while let [Child { node: TableNode::Branch(only), .. }] = &mut self.root.children[..] {
             let only = std::mem::take(only);
             self.root = Arc::unwrap_or_clone(only);
@@ -200,6 +202,9 @@ impl TableBranch {
             self.children.push(Child { hash, node: TableNode::Leaf(Leaf::of(entry)) });
             return None;
         };
+
+        // A record that is longer than a leaf's page needs a leaf of its own. `separate_index` returns a
+        // position if the new record or the leaf's only record is that long.
         if let TableNode::Leaf(leaf) = &mut child.node
             && let Some(index) = leaf.separate_index(&entry)
         {

@@ -32,6 +32,7 @@ impl TableNode {
         }
     }
 
+    /// Returns the hash and key of the node's first entry. The node must not be empty.
     pub(super) fn first(&self) -> (KeyHash, KeyRef<'_>) {
         match self {
             Self::Leaf(leaf) => leaf.first(),
@@ -46,6 +47,7 @@ impl TableNode {
         }
     }
 
+    /// Splits the node, and returns its upper part.
     pub(super) fn split(&mut self) -> Self {
         match self {
             Self::Leaf(leaf) => Self::Leaf(leaf.split()),
@@ -56,6 +58,7 @@ impl TableNode {
         }
     }
 
+    /// Returns whether the two neighbours would fill at most half of a node if merged.
     pub(super) fn can_merge_with(&self, next: &Self) -> bool {
         match (self, next) {
             (Self::Leaf(left), Self::Leaf(right)) => left.can_merge_with(right),

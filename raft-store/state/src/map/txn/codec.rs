@@ -1,4 +1,9 @@
 //! The snapshot encoding of a group's transaction state.
+//!
+//! That state consists of the prepared cross-group transactions, and the commit and abort records of
+//! decided ones. A prepared transaction locks its keys, and has a *write intent* for each key that it
+//! changes: the state that the key gets at the commit. Large values are queued in `DetachedValues`, and the
+//! snapshot stores them separately. `mutant!` marks a deliberate bug that only test builds contain.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,11 +23,12 @@ use crate::chunk::detached::DetachedValues;
 use crate::command::{put_txn_id, txn_id};
 use crate::map::{Entry, MapHeader, Transactions, put_slot_set, slot_set};
 
-/// The flags of a locked key.
+/// The flag of a locked key that existed when it was locked.
 const IS_PRESENT: u8 = 1;
+/// The flag of a locked key whose new entry is a client's distributed lock. Such an entry must expire.
 const IS_LOCK: u8 = 2;
 
-/// The kinds of write intents.
+/// The kinds of write intents. This one deletes a key that is already absent.
 const DELETE_ABSENT: u8 = 0;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -104,6 +110,7 @@ fn flushed(input: &mut Decoder) -> Result<BTreeSet<(NamespaceId, Slot)>, DecodeE
     Ok(flushed)
 }
 
+/// Reads what `put_txns` wrote, and checks it against the map's header `head`.
 pub(crate) fn txns(
     input: &mut Decoder,
     head: &MapHeader,

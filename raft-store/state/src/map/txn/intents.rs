@@ -62,6 +62,7 @@ impl<'t> Intents<'t> {
         for command in &txn.commands {
             match command {
                 Command::Get(get) => add(&get.key, KeyUse::Read),
+                // With keyspace events enabled, a `SET` runs on the scratch map, which records its events.
                 Command::Set(set) if is_plain(set) && !has_events => add(&set.key, KeyUse::Overwritten(None)),
                 other => {
                     for (key, _) in other.own_keys() {
@@ -77,7 +78,8 @@ impl<'t> Intents<'t> {
         Self { uses, scratch }
     }
 
-    /// Runs the transaction's next command, on the budget of `map`.
+    /// Runs the transaction's next command. Its reply and work are charged to the budget of `map`, even if
+    /// it runs on the scratch map.
     pub(crate) fn run(&mut self, command: &Command, map: &mut TtlMap) -> Reply {
         match (command, command.key().and_then(|key| self.uses.get_mut(key))) {
             (Command::Get(_), Some(KeyUse::Read)) => command.apply(None, map),

@@ -27,6 +27,9 @@
 //!
 //! A slot migration uses the same records. The source prepares, and the destination records the commit when
 //! it takes the slots.
+//!
+//! Times are in *group time*, the group's replicated clock. A *revision* is a value of the group's version
+//! counter. `mutant!` marks a deliberate bug that tests must detect; normal builds do not contain it.
 
 mod codec;
 mod intents;
@@ -77,6 +80,7 @@ struct GroupTxns {
 struct PreparedTxn {
     /// The groups on which the transaction's outcome depends.
     participants: Vec<GroupId>,
+    /// The group time of the prepare, in ms.
     since_ms: u64,
     /// Whether a resolver has found the transaction prepared here. The resolver may then commit it, so the
     /// coordinator may no longer abort it.
@@ -86,8 +90,9 @@ struct PreparedTxn {
     command_bytes: u64,
     /// The locked keys, in ascending order.
     keys: Vec<LockedKey>,
-    /// The results of the [delegated](crate::command::Delegated) proposals that commit with the
-    /// transaction. They are stored in their senders' sessions at the commit.
+    /// The results of the [delegated](crate::command::Delegated) proposals (requests that the coordinator
+    /// commits on another node's behalf) that commit with the transaction. At the commit, they are stored
+    /// in their senders' sessions, from which a sender can recover a lost reply.
     results: Vec<(ProposalId, Bytes)>,
     /// The namespaces and slots that were flushed since the prepare. The locked keys in them are removed
     /// once they are unlocked. The slot is recorded too, because a retried flush may omit slots that it
@@ -113,7 +118,8 @@ struct LockedKey {
     is_lock: bool,
 }
 
-/// A write intent: the stored form of a [`KeyWrite`].
+/// A write intent, which is the state that a key gets at the commit: the stored form of a [`KeyWrite`].
+/// `DeleteAbsent` only revokes the key's fill lease, a client's right to fetch the missing key.
 #[derive(Debug, Clone)]
 enum Intent {
     Put(Entry),
@@ -171,6 +177,7 @@ pub(super) struct KeyLock {
     is_hidden: bool,
     /// Whether the key was present when it was locked, which keeps it from expiring.
     pub(super) is_present: bool,
+    /// The group time at which the transaction was prepared, in ms.
     since_ms: u64,
 }
 
@@ -181,7 +188,7 @@ pub enum OverdueTxn {
     Prepared(TxnId, Vec<GroupId>),
     /// The transaction committed here. These participants may not have finished yet.
     Committed(TxnId, Vec<GroupId>),
-    /// An incoming slot migration or a staged value was abandoned.
+    /// An incoming slot migration or a staged value (a large value that arrives in chunks) was abandoned.
     AbandonedCopy(TxnId),
 }
 
@@ -189,6 +196,7 @@ impl PreparedTxn {
     /// Returns about how many bytes the transaction takes in memory. This must not depend on which pages are
     /// shared, because that differs between replicas.
     fn bytes(&self) -> usize {
+        /// The estimated memory of a locked key besides its name and value.
         const KEY_EXTRA_BYTES: usize = 64;
         let value = |locked: &LockedKey| match locked.new_entry() {
             Some(Entry { content: Content::Collection(collection), .. }) => {
@@ -290,6 +298,7 @@ impl GroupTxns {
         locked.map_or(&[], |(_, holders)| holders)
     }
 
+    /// Returns the locks of all transactions on a key, combined into one.
     fn find(&self, at: KeyLocation<'_>) -> Option<KeyLock> {
         self.holders(at).iter().map(|holder| holder.lock).reduce(|one, other| KeyLock {
             is_hidden: one.is_hidden || other.is_hidden,
@@ -481,6 +490,7 @@ impl Transactions {
         Arc::make_mut(self.shared.get_or_insert_default())
     }
 
+    /// Drops the shared state if it is empty.
     fn tidy(&mut self) {
         self.shared.take_if(|txns| txns.is_empty());
     }
@@ -488,6 +498,8 @@ impl Transactions {
 
 /// Commit and abort records.
 impl Transactions {
+    /// Checks that a transaction that began at `start_ms` is neither decided nor too old, and that there is
+    /// space for its record. `Locked` makes the caller retry.
     pub(crate) fn check_can_commit(&self, id: TxnId, start_ms: u64, now_ms: u64) -> Result<(), Rejection> {
         let decided = self.shared.as_ref().map(|txns| &txns.decided);
         // Abort records are eventually purged. Rejecting late commits ensures that an aborted transaction

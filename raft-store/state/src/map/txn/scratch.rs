@@ -14,6 +14,10 @@
 //!
 //! A large collection may be added without its elements, and is then called *omitted*. The commands on it
 //! are only recorded, and are replayed at the commit.
+//!
+//! A *budget* limits the reply bytes of a command and counts its *work*, the stored bytes that it
+//! processes. *Group time* is a group's replicated clock. A *fill lease* is a client's exclusive right to
+//! fetch a missing key, and any write to the key revokes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -407,7 +411,8 @@ impl DryRun {
         }
     }
 
-    /// Starts again from the entries as they were read, and executes the first `count` commands.
+    /// Starts again from the entries as they were read, and executes the first `count` commands. This is
+    /// local to the dry run, unlike a replay at the commit.
     fn replay(&mut self, count: usize) {
         let records_events = self.map.events.is_enabled();
         self.map = empty(self.time_ms(), self.map.keyspace.ttl_policies().clone());
@@ -566,6 +571,8 @@ impl DryRun {
             return None;
         }
         let Entry { value, mut content, expiry_time, .. } = self.map.keyspace.stored(at)?;
+
+        // In a `Set` command, field expiry times count from the time at which it is applied.
         content.shift_field_expiry_times(-self.time_ms().cast_signed());
         let expiry = self.expiry_of(expiry_time?);
         Some(Command::Set(Set { key: key.clone(), value, content, expiry, condition: Condition::Absent }))
@@ -581,6 +588,8 @@ impl DryRun {
         }
     }
 
+    /// Returns the one command that changes the entry `before` to the key's final state, or `None` if the
+    /// key is unchanged.
     fn change(&self, key: Key, before: Option<&Entry>) -> Option<Command> {
         let at = KeyLocation::of(&key);
         let condition = Condition::None;
@@ -605,6 +614,7 @@ impl DryRun {
         };
         let is_same = !has_same_expiry_time && before.is_some_and(is_value);
 
+        // In a `Set` command, field expiry times count from the time at which it is applied.
         content.shift_field_expiry_times(-self.time_ms().cast_signed());
         Some(match expiry_time.map_or(Expiry::Never, |expiry_time| self.expiry_of(expiry_time)) {
             Expiry::AfterMs(ttl_ms) if is_same => Command::Touch(Touch { key, ttl_ms, condition }),
@@ -686,6 +696,7 @@ fn moves_field_expiry_times(result: &Command) -> bool {
     matches!(result, Command::Set(set) if set.content.field_expiry_time().is_some())
 }
 
+/// Returns an empty map that owns all slots, with both its group time and its wall clock at `time_ms`.
 fn empty(time_ms: u64, ttl_policies: TtlPolicies) -> TtlMap {
     let mut map = TtlMap::owning_all();
     map.keyspace.advance(time_ms, time_ms);

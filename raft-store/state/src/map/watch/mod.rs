@@ -74,7 +74,7 @@ pub struct ChangeRecord {
     /// changes of a cross-group commit have the same revision. Expiry and eviction do not advance the
     /// counter, so they have the revision of the change before them.
     pub revision: Revision,
-    /// The group time of the change, in ms.
+    /// The group time (the group's replicated clock) of the change, in ms.
     pub time_ms: u64,
 }
 
@@ -87,8 +87,8 @@ pub enum ChangeKind {
     Removed(Key, RemovalCause),
     /// All keys of a namespace, or of all namespaces, were flushed from these slots.
     Flushed(Option<NamespaceId>, SlotSet),
-    /// The matching keys in these slots were invalidated. Each is also reported as deleted when it is later
-    /// removed from memory.
+    /// The keys in these slots that match a tag or prefix were invalidated, that is, logically deleted.
+    /// Each is also reported as deleted when it is later removed from memory.
     Invalidated(Invalidation, SlotSet),
     /// These slots have migrated here from the given group. Their earlier changes are in that group's feed,
     /// up to the given revision.
