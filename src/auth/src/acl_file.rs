@@ -64,7 +64,7 @@ pub fn require_password(users: &mut Vec<User>, password: &[u8]) {
     }
 }
 
-/// Returns the ACL file of these users.
+/// Returns the ACL file of these users, including the hashes of their passwords.
 pub fn format<'a>(users: impl Iterator<Item = &'a User>) -> String {
     users.map(|user| user.describe(true) + "\n").collect()
 }

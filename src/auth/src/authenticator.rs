@@ -6,8 +6,9 @@
 //! current. If the last confirmation is older than `USERS_UNCONFIRMED_MAX`, no user of the registry is
 //! accepted; otherwise a partitioned node would accept deleted users indefinitely.
 //!
-//! The root token needs no confirmation. Neither does the user `default` if it has never been changed, so
-//! that a cluster without passwords can be examined when it has no quorum.
+//! The root token, an all-powerful credential in the node's configuration, needs no confirmation. Neither
+//! does the user `default` if it has never been changed, so that a cluster without passwords can be
+//! examined when it has no quorum. A caller's `Basis` records which of these cases applies.
 //!
 //! A successful login returns a `Caller`. For later requests of the same client, `refresh` picks up changes
 //! to its user, and `recheck` tests that the user has not expired and that the registry is still confirmed.
@@ -85,7 +86,9 @@ struct KnownUsers {
     version: u64,
     /// Increases whenever this struct is replaced. A caller with an older generation must be refreshed.
     generation: u64,
+    /// The users, by id.
     by_id: BTreeMap<u64, Arc<User>>,
+    /// The id of each user, by name.
     ids: BTreeMap<String, u64>,
     /// The basis of a login as `default`, which determines whether that login needs a confirmed registry.
     default_basis: Basis,
@@ -107,10 +110,12 @@ pub struct Authenticator {
     /// The registry from which `known` was built. Its lock is held during updates, so that an older
     /// registry never replaces a newer one.
     registry: watch::Sender<UserRegistry>,
+    /// The monotonic time of the request that a quorum last confirmed, in ms, or `NEVER`.
     confirmed_boot_ms: AtomicU64,
     /// The cluster time (the meta group's replicated clock) minus the monotonic time, in ms. The initial
     /// value makes the cluster time 0, so no user expires by it until the real offset is known.
     cluster_offset_ms: AtomicI64,
+    /// Locks out addresses that have too many failed logins.
     limiter: Mutex<Limiter>,
     /// Rate limiters (operations per second) of the users that have a limit, by id.
     rates: RateLimiter<u64>,
@@ -178,6 +183,8 @@ impl Authenticator {
     /// Records that a quorum confirmed the installed registry, in response to a request sent at
     /// `requested_boot_ms`.
     pub fn confirm(&self, requested_boot_ms: u64) {
+        // The first confirmation can change the basis of `default`, so the same registry is installed
+        // again.
         if self.confirmed_boot_ms.swap(requested_boot_ms, Relaxed) == NEVER {
             self.registry.send_modify(|registry| self.install(self.version(), registry));
         }
@@ -188,6 +195,8 @@ impl Authenticator {
         self.cluster_offset_ms.store(cluster_ms.wrapping_sub(boot_ms).cast_signed(), Relaxed);
     }
 
+    /// Rebuilds `known`. A registry without `default` means that this user is unchanged, and so needs no
+    /// password. Before the first confirmation that is only assumed, and only if nothing shows otherwise.
     fn install(&self, version: u64, registry: &UserRegistry) {
         let default_basis = if registry.get(DEFAULT_USER).is_some() {
             Basis::Registry

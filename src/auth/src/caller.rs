@@ -1,7 +1,9 @@
 //! `Caller`, the authenticated sender of a request, and `Denied`, the reasons for refusing a request.
 //!
 //! The `check_*` methods authorize requests that are not Redis commands, such as those of the HTTP API.
-//! Such a request needs the permissions of the Redis command that has the same effect.
+//! Such a request needs the permissions of the Redis command that has the same effect. As in Redis, a
+//! *selector* is one set of a user's permissions for commands and keys. A *right* is a permission for the
+//! whole cluster, such as `admin`.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -77,8 +79,8 @@ pub struct Caller(pub(crate) Arc<SignIn>);
 #[derive(Debug)]
 pub(crate) struct SignIn {
     pub(crate) user: Arc<User>,
-    /// The authenticator's generation when `user` was copied. If it has increased since, the copy may be
-    /// outdated.
+    /// The authenticator's generation, a counter of its updates, when `user` was copied. If it has
+    /// increased since, the copy may be outdated.
     pub(crate) generation: u64,
     pub(crate) basis: Basis,
     /// The commands that no user may run on this node.

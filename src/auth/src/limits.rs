@@ -21,9 +21,10 @@ pub const TOKEN_BYTES_MAX: usize = 512;
 pub const USERS_UNCONFIRMED_MAX: Duration = Duration::from_secs(60);
 /// Maximum burst of failed authentication attempts from one address.
 pub const AUTH_FAILURES_MAX: u64 = 20;
-/// Time after which one failed authentication attempt stops counting.
+/// The interval at which the count of an address's failed authentication attempts decreases by one.
 pub const AUTH_FAILURE_WINDOW: Duration = Duration::from_secs(1);
-/// How long passwords from an address are refused after it has exceeded [`AUTH_FAILURES_MAX`].
+/// How long passwords from an address are refused once its count of failures has reached
+/// [`AUTH_FAILURES_MAX`].
 pub const AUTH_LOCKOUT: Duration = Duration::from_secs(10);
 /// Maximum number of addresses whose failed authentication attempts are tracked.
 pub const AUTH_ADDRESSES_MAX: usize = 4096;

@@ -13,7 +13,8 @@ use crate::limits::{
 };
 use crate::password::Digest;
 
-/// How long a failed authentication attempt counts towards the limit, in ms.
+/// The time that one failed authentication attempt takes to leak out of a bucket, in ms. They leak one
+/// after the other.
 const FAILURE_WINDOW_MS: u64 = AUTH_FAILURE_WINDOW.as_millis() as u64;
 /// The network part of an IPv6 address. Providers give one customer a whole network of this size, so it
 /// counts as one address.
@@ -55,6 +56,9 @@ impl Limiter {
         }
         bucket.wrong.push_back(credentials);
         bucket.empty_at_ms = bucket.empty_at_ms.max(now_ms) + FAILURE_WINDOW_MS;
+
+        // More than this remains only if the bucket has `AUTH_FAILURES_MAX` failures, one perhaps partly
+        // leaked.
         if bucket.empty_at_ms - now_ms > (AUTH_FAILURES_MAX - 1) * FAILURE_WINDOW_MS {
             bucket.locked_until_ms = now_ms + AUTH_LOCKOUT.as_millis() as u64;
         }

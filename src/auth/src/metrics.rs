@@ -19,6 +19,7 @@ pub enum GuardedProtocol {
 
 /// The labels of the protocols, in the order of the enum.
 const PROTOCOLS: [&str; 2] = ["http", "resp"];
+/// The labels of the results. `AuthMetrics::count` maps each decision to its index here.
 const RESULTS: [&str; 8] =
     ["allowed", "missing", "invalid", "expired", "limited", "unconfirmed", "forbidden", "throttled"];
 

@@ -118,7 +118,8 @@ impl UserRegistry {
     /// Adds or replaces a user on behalf of `caller`.
     ///
     /// # Errors
-    /// If the caller holds too little, or the registry is full.
+    /// If the caller holds too little, or the registry is full. A full registry has the user nevertheless,
+    /// and must be discarded.
     pub fn put(&mut self, caller: &User, user: User) -> Result<(), RegistryError> {
         self.check_may_alter(caller, user.name())?;
         if let Some(lacking) = caller.lacks_of(&user) {
@@ -206,7 +207,7 @@ impl UserRegistry {
     }
 
     /// Removes the users that a node's configuration has dropped, under the same conditions as
-    /// [`Self::reconfigure`]. The user `default` stays.
+    /// [`Self::reconfigure`]. `dropped` has their previous fingerprints, by name. The user `default` stays.
     pub fn remove_dropped(&mut self, dropped: &BTreeMap<String, String>, is_alone: bool) {
         self.users.retain(|name, user| {
             name == DEFAULT_USER

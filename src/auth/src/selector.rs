@@ -181,7 +181,7 @@ impl Selector {
         }
     }
 
-    /// Returns the number of rules that the selector stores.
+    /// Returns the number of rules that the selector stores, plus one for the selector itself.
     pub(crate) fn rule_count(&self) -> usize {
         1 + self.commands.len()
             + self.keys.len()
@@ -229,8 +229,9 @@ impl Selector {
         self.allows_namespace(namespace) && self.any_pattern(access, |glob| glob.matches(key))
     }
 
-    /// Like [`Self::allows_key`], for a key as the state machine stores it. The internal key of a fill
-    /// lease gets the permissions of the key that it is a lease for.
+    /// Like [`Self::allows_key`], for a key as the state machine stores it. A fill lease, the exclusive
+    /// right to load a missing key, is stored under that key with the bit `FILL_LEASES` set in its
+    /// namespace, and gets the permissions of that key.
     pub fn allows_stored_key(&self, access: KeyAccess, key: &Key) -> bool {
         self.allows_key(access, key.namespace() & !FILL_LEASES, key.user_key())
     }

@@ -12,7 +12,9 @@ use crate::selector::{KeyAccess, RuleContext, Selector, is_separator};
 
 /// The name of the user that a client gets if it gives no username.
 pub const DEFAULT_USER: &str = "default";
+/// The id of the user `default`.
 const DEFAULT_ID: u64 = 0;
+/// The id of the root token's user. That token is in the node's configuration, and allows everything.
 const ROOT_ID: u64 = u64::MAX;
 
 /// A permission that concerns the whole cluster. No command category implies one.
@@ -364,7 +366,7 @@ impl User {
         rules
     }
 
-    /// Returns the user's line in an ACL file.
+    /// Returns the user's line in an ACL file. `shows_passwords` includes the hashes of the passwords.
     pub fn describe(&self, shows_passwords: bool) -> String {
         let mut words = vec!["user".to_owned(), self.name.clone(), self.flags().join(" ")];
         if shows_passwords {
