@@ -16,12 +16,13 @@ import (
 	"time"
 )
 
-// response is the complete response to an attempt.
+// response is the complete response to an attempt. A call, which is one operation of the application, may
+// send several attempts.
 type response struct {
 	endpoint *endpoint
 	sentAt   time.Time
 	header   http.Header
-	// clusterTimeMs is 0 if the response has no cluster time.
+	// clusterTimeMs is the cluster's replicated clock, or 0 if the response does not report it.
 	clusterTimeMs int64
 
 	// A response has either a refusal (any status other than 2xx), or the decoded body or the stream of a success.
@@ -44,7 +45,7 @@ type attempt struct {
 
 	// connected is set once the attempt has a connection. Until then, no node can have received it.
 	connected atomic.Bool
-	// lastBytes is the time from the start to the latest bytes of the response, or 0.
+	// lastBytes is the time.Duration from the start to the latest bytes of the response, or 0.
 	lastBytes atomic.Int64
 
 	response *response

@@ -55,7 +55,9 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) ([]Result, error) {
 	return collected.finish(errors.Is(err, ErrUnknownOutcome) || (err == nil && response.mayBeApplied)), nil
 }
 
-// resultBody is an element of "results": a success or a problem.
+// resultBody is an element of "results": a success or a problem. Stored means that the cluster has stored
+// the result under the batch's idempotency key, so every attempt (HTTP request) for the batch gets the same
+// one.
 type resultBody struct {
 	entryBody
 	problem

@@ -21,7 +21,8 @@ func (b *breaker) record(err error) {
 	}
 }
 
-// hasOutage reports whether the breaker is open. If so, it reads the key in the background, to detect the recovery.
+// hasOutage reports whether the breaker is open. If so, it reads the key in the background, to detect the
+// recovery. isProbing allows one such read at a time, with a pause after each.
 func (c *Client) hasOutage(key string) bool {
 	b := &c.breaker
 	if b.failures.Load() < failuresBeforeBypass {

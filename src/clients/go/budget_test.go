@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// takeAll returns how many hedges the budget allows now. A hedge is an extra attempt of a call whose
+// earlier attempts are silent. The budget allows 10, plus one for each call in flight, and earns another
+// with every 10 calls. A forced hedge is one that is sent although the budget is empty.
 func takeAll(budget *hedgeBudget) (hedges int) {
 	for budget.take() {
 		hedges++
@@ -31,6 +34,7 @@ func TestSlowClusterGetsATenthMoreRequests(t *testing.T) {
 		hedges += takeAll(&budget)
 		budget.endCall()
 	}
+	// The first call has a burst of 10 + 1, and the other 1000 earn 100.
 	equal(t, "the hedges", hedges, 11+100)
 }
 
@@ -49,5 +53,6 @@ func TestEmptyBudgetDelaysAHedgeWithoutFailingTheCall(t *testing.T) {
 
 	_, err := client.Get(background, "n")
 	succeeds(t, err)
+	// The hedge has only bypassed a silent node, so it has added no load, and its success clears the debt.
 	equal(t, "the debt after a forced hedge that was free", client.budget.debt, 0)
 }

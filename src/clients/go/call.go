@@ -2,6 +2,10 @@
 // After a transient failure, the call retries. If its attempts are silent, it hedges: it sends another attempt without
 // cancelling them. A response settles the call if it is a success, or a refusal that the cluster has stored under the
 // write's idempotency key, which every other attempt would get too.
+//
+// Hedges are paid from a budget that all calls of the client share. An endpoint that has failed is avoided:
+// all calls prefer others for a while. The request's class determines whether it may be hedged or retried
+// at all.
 
 package quorate
 
@@ -34,6 +38,7 @@ type call struct {
 	targets  []*target
 
 	// inFlight is ordered by age. running also counts the attempts that were cancelled and have not ended yet.
+	// attempts and hedges count all that were sent.
 	inFlight  []*attempt
 	running   int
 	ended     chan *attempt
@@ -41,7 +46,8 @@ type call struct {
 	hedges    int
 	lastStart time.Time
 
-	// needsAttempt is set at the start, and after a transient failure.
+	// needsAttempt is set at the start, and after a transient failure. Only an attempt at a target that was
+	// tried before waits for backoffUntil, and backoffs counts those attempts.
 	needsAttempt bool
 	backoffs     int
 	backoffUntil time.Time
@@ -53,7 +59,8 @@ type call struct {
 	// refused is the latest response with a refusal, and lastErr the latest failure without a response.
 	refused *response
 	lastErr error
-	// probeErr is the failure of the probe that should have preceded the first attempt.
+	// probeErr is the failure of the probe that should have preceded the first attempt. wasSent is set once an
+	// attempt may have reached a node.
 	probeErr *Error
 	wasSent  bool
 	// mayBeApplied is set once any attempt has the outcome unknown.
@@ -156,6 +163,7 @@ func (c *call) advance(ctx context.Context) (wakeAt time.Time, ok bool) {
 
 // handleSilence hedges if all attempts have been silent for long enough. Its results are those of advance.
 func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
+	// A read that requests the lease for loading a key has only one attempt, so silence ends the call.
 	if c.request.class == classFillRead {
 		limit := c.silentSince().Add(fillSilenceMax)
 		if !now.Before(limit) {
@@ -175,6 +183,8 @@ func (c *call) handleSilence(now time.Time) (wakeAt time.Time, ok bool) {
 		return readyAt, true
 	}
 
+	// Without budget, a call that has used half of its time may still force a hedge, so that it does not fail
+	// only because of the budget. The client forces at most one in each delay.
 	isForced := !c.client.budget.take()
 	if isForced && (now.Sub(c.start) < c.timeout/2 || !c.client.budget.force(now, delay)) {
 		return now.Add(budgetPollInterval), true
@@ -358,6 +368,8 @@ func (c *call) isFinal(response *response) bool {
 	isForeign := response.refusal != nil && response.refusal.Kind == ErrMisdirected
 
 	switch {
+	// A probe only needs a node that reports the cluster time (the cluster's replicated clock), even if that
+	// node is not ready.
 	case c.request.class == classProbe && response.clusterTimeMs != 0 && !isForeign:
 		response.refusal = nil
 		return true
@@ -377,6 +389,8 @@ func (c *call) isFinal(response *response) bool {
 func (c *call) recordRefusal(from *target, response *response) {
 	refusal, now := response.refusal, time.Now()
 	c.mayBeApplied = c.mayBeApplied || refusal.Outcome == ErrUnknownOutcome
+	// Only a discovered address has a clusterID. Another cluster now responds there, but other endpoints may
+	// serve.
 	if refusal.Kind == ErrMisdirected && from.clusterID != "" {
 		from.setVerified(false)
 		from.isExcluded = true
@@ -450,6 +464,8 @@ func (c *call) failure(ctx context.Context) error {
 	switch {
 	case c.client.lifetime.Err() != nil || errors.Is(ctx.Err(), context.Canceled):
 		failure = *c.client.interruption(ctx)
+		// By the rules that all clients share, a cancelled write has the outcome unknown, even if it was not
+		// sent.
 		c.mayBeApplied = true
 	case c.refused != nil:
 		failure = *c.refused.refusal

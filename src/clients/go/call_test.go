@@ -17,12 +17,15 @@ import (
 func TestHedgeRepeatsTheSameRequestAndAvoidsTheSilentNode(t *testing.T) {
 	silent, healthy := newNode(t, staySilent), newNode(t, respond(200, counterResponse))
 	client := newClient(t, Options{HedgeDelay: 300 * time.Millisecond}, silent, healthy)
+	// With a known cluster time (the cluster's replicated clock), a write needs no probe of /readyz first.
 	client.clock.set(1, time.Now())
 
 	for i := 0; i < 2; i++ {
 		counter, err := client.Increment(background, "n", 1)
 		succeeds(t, err)
 		equal(t, "the counter", counter, 7)
+		// A hedge, which is a second attempt while the first is silent, costs no budget if it only bypasses a
+		// node.
 		equal(t, "the debt after a free hedge", client.budget.debt, 0)
 	}
 
@@ -33,6 +36,9 @@ func TestHedgeRepeatsTheSameRequestAndAvoidsTheSilentNode(t *testing.T) {
 	}
 }
 
+// The validity is the cluster time after which no node may execute a write. Here it is the fake cluster
+// time of 1,000,000 ms, plus the deadline of 60 s, plus a margin of 2 s. The lower bound allows for a slow
+// test.
 func TestValidityCountsFromTheClusterTimeToTheContextDeadline(t *testing.T) {
 	node := newNode(t, respond(200, counterResponse))
 	client := newClient(t, Options{Timeout: time.Hour, Token: NewToken("secret")}, node)

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// clusterClock estimates the cluster time from a response and the monotonic clock. A write with an idempotency key
-// needs it to state its validity: the cluster time after which no node may execute the write. A sample counts from the
-// moment at which its request was sent, so the estimate is never behind, and a validity is never too short.
+// clusterClock estimates the cluster time, the cluster's replicated clock, from a response and the
+// monotonic clock. A write with an idempotency key needs it to state its validity: the cluster time after
+// which no node may execute the write. A sample counts from the moment at which its request was sent, so
+// the estimate is never behind, and a validity is never too short.
 type clusterClock struct {
 	mutex  sync.Mutex
 	timeMs int64
@@ -27,7 +28,7 @@ func (c *clusterClock) set(timeMs int64, sentAt time.Time) {
 	c.timeMs, c.sentAt = timeMs, sentAt
 }
 
-// at returns the cluster time of a moment, in Unix milliseconds.
+// at returns the cluster time of a moment, in milliseconds.
 func (c *clusterClock) at(moment time.Time) (timeMs int64, known bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()

@@ -47,7 +47,7 @@ type topology struct {
 // discovery keeps the topology, and schedules its refreshes.
 type discovery struct {
 	topology atomic.Pointer[topology]
-	// sawFault is set when an endpoint is avoided, because leaders may then change.
+	// sawFault is set when an endpoint has failed or been silent, because leaders may then change.
 	sawFault atomic.Bool
 
 	mutex        sync.Mutex
@@ -223,6 +223,7 @@ func slotOf(key string) int {
 	for i := 0; i < len(key); i++ {
 		crc ^= uint16(key[i]) << 8
 		for bit := 0; bit < 8; bit++ {
+			// 0x1021 is the polynomial of this CRC.
 			crc = crc<<1 ^ (crc>>15)*0x1021
 		}
 	}

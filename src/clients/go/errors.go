@@ -16,7 +16,8 @@ type Kind string
 
 func (k Kind) Error() string { return "quorate: " + string(k) }
 
-// These are the problem types of the HTTP API that the calls of this package can get.
+// These are the problem types of the HTTP API that the calls of this package can get. A write's validity is
+// the time after which no node may execute it. The client sets it to shortly after the call's deadline.
 const (
 	ErrBadRequest       Kind = "bad-request"       // The request is malformed.
 	ErrBadKey           Kind = "bad-key"           // The key is too long.
@@ -94,6 +95,7 @@ type Error struct {
 	// RequestID identifies the refused request in the node's log.
 	RequestID string
 
+	// transient marks a failure that a retry may overcome. Such an error matches ErrUnavailable.
 	transient bool
 	// atDeadline marks a call that has run out of time, whatever its latest failure was.
 	atDeadline bool

@@ -10,7 +10,9 @@ import (
 	"time"
 )
 
-// streamEvent is a server-sent event of the change feed.
+// streamEvent is a server-sent event of the change feed. Its cursor is the position from which a watch can
+// resume. Large means that the value was left out because of its size. AgeMs, in a progress event, means
+// that all changes up to that long ago have been sent.
 type streamEvent struct {
 	name   string
 	cursor string
@@ -42,7 +44,8 @@ func openEventStream(body io.Reader, cancel context.CancelFunc) (*eventStream, e
 	return s, err
 }
 
-// Read reads the body, and breaks the connection if it is silent. During the opening, the call hedges instead.
+// Read reads the body, and breaks the connection if it is silent. During the opening, the call instead
+// sends another attempt, without ending this one.
 func (s *eventStream) Read(buffer []byte) (int, error) {
 	if s.isOpen {
 		timer := time.AfterFunc(watchSilenceMax, s.cancel)

@@ -27,6 +27,7 @@ func (l *loading) load(ctx context.Context, found lookup) (Value, error) {
 		}
 		l.release(ctx, found.token)
 
+		// The zero format means no value. If there is one, this load was only a refresh, so the old value serves.
 		if found.cached.format != 0 {
 			return found.cached, nil
 		}
@@ -81,6 +82,7 @@ func (l *loading) runLoader(ctx context.Context, token uint64) (Value, error) {
 // keepRenewed renews the lease until the context ends. If the lease is revoked, or LoadMax has passed, the callers
 // that wait for this load read the key again.
 func (l *loading) keepRenewed(ctx context.Context, token uint64) {
+	// A renewal is due after each third of the lease's TTL.
 	for start := time.Now(); sleep(ctx, time.Until(start.Add(l.options.Lease/3))); {
 		start = time.Now()
 		body := object{"op": "touch", "ttl_ms": milliseconds(l.options.Lease)}

@@ -67,8 +67,9 @@ func (c *Client) Touch(ctx context.Context, key string, ttl time.Duration, optio
 
 // InvalidateTags removes the values that have any of the tags, and rejects their loads in flight.
 //
-// An invalidation is never hedged, so it fails at the deadline if its node stops after the client has chosen it.
-// Call it again after a failure, because the old values may still be cached.
+// An invalidation is never sent to a second node while the first is silent, so it fails at the deadline if
+// its node stops after the client has chosen it. Call it again after a failure, because the old values may
+// still be cached.
 func (c *Client) InvalidateTags(ctx context.Context, tags ...string) error {
 	if err := checkUTF8("tag", tags...); err != nil || len(tags) == 0 {
 		return withOutcome(err, ErrNotApplied)

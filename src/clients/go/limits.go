@@ -2,7 +2,9 @@ package quorate
 
 import "time"
 
-// The page "How the HTTP clients behave" explains most of these limits, which all clients share.
+// Quorate's HTTP clients share most of these limits: see docs/reference/http-clients.md. A call is one operation of the
+// application, an attempt is one HTTP request for it, and a hedge is an extra attempt that is sent because the earlier
+// ones are silent.
 const (
 	defaultEndpoint     = "127.0.0.1:7070"
 	defaultPort         = "7070"
@@ -10,43 +12,70 @@ const (
 	defaultHedgeDelay   = 300 * time.Millisecond
 	defaultVoterTimeout = time.Minute
 
-	writeTimeoutMax  = 9 * time.Minute
+	// writeTimeoutMax caps the timeout of a write with an idempotency key, whose result the cluster stores only for a
+	// limited time.
+	writeTimeoutMax = 9 * time.Minute
+	// serverTimeoutMax caps the ?timeout= of a request, after which the node gives up.
 	serverTimeoutMax = time.Minute
-	serverWaitMax    = time.Second
-	validityMargin   = 2 * time.Second
-	clockSampleMax   = time.Second
-	pathKeyBytesMax  = 1024
+	// serverWaitMax caps the ?wait= for a lock or for another caller's load, so that a silent node is soon noticed.
+	serverWaitMax = time.Second
+	// validityMargin is how long after the call's deadline a node may still execute a write.
+	validityMargin = 2 * time.Second
+	// clockSampleMax is the longest round trip whose response replaces the client's estimate of the cluster's clock.
+	clockSampleMax = time.Second
+	// pathKeyBytesMax is the longest key that travels in the URL. A longer one travels in a header.
+	pathKeyBytesMax = 1024
 
-	avoidFor   = 5 * time.Second
+	// avoidFor is how long calls prefer other endpoints to one that has failed or been silent.
+	avoidFor = 5 * time.Second
+	// backoffMin and backoffMax bound the delay between retries, which doubles. The actual wait is half to all of it.
 	backoffMin = 20 * time.Millisecond
 	backoffMax = 400 * time.Millisecond
 
+	// attemptsInFlightMax limits the concurrent attempts of one call.
 	attemptsInFlightMax = 8
-	bodyBytesPerSecond  = 1 << 20
-	hedgeBurst          = 10
-	callsPerHedge       = 10
-	budgetPollInterval  = 50 * time.Millisecond
+	// bodyBytesPerSecond is the assumed upload rate. The time for the upload does not count as silence.
+	bodyBytesPerSecond = 1 << 20
+	// hedgeBurst is how many hedges a client may send at once, in addition to one for each call in flight.
+	hedgeBurst = 10
+	// callsPerHedge is the number of calls that earn the client one more hedge.
+	callsPerHedge = 10
+	// budgetPollInterval is how often a call that may not hedge yet checks the client's budget again.
+	budgetPollInterval = 50 * time.Millisecond
 
-	topologyInterval      = 10 * time.Second
+	// topologyInterval is the least time between two reads of the cluster's topology, with Options.Discovery.
+	topologyInterval = 10 * time.Second
+	// topologyFaultInterval replaces topologyInterval after an endpoint has failed or been silent.
 	topologyFaultInterval = time.Second
-	verificationTimeout   = 2 * time.Second
-	slotCount             = 16384
+	// verificationTimeout is the time in which a discovered address must show the cluster's id.
+	verificationTimeout = 2 * time.Second
+	// slotCount is the number of hash slots, as in Redis Cluster.
+	slotCount = 16384
 
-	watchProgress   = 500 * time.Millisecond
+	// watchProgress is the interval of the progress events (heartbeats) that a watch requests.
+	watchProgress = 500 * time.Millisecond
+	// watchSilenceMax is how long a watch tolerates a silent or lagging node before it reconnects.
 	watchSilenceMax = 2 * time.Second
 
-	defaultLoadWait      = 10 * time.Second
-	defaultLease         = 5 * time.Second
-	defaultLoadMax       = 5 * time.Minute
-	defaultAbsentTTL     = time.Minute
-	leaseMax             = time.Minute
-	fillSilenceMax       = 2 * time.Second
+	// defaultLoadWait and the next three are the defaults of Wait, Lease, LoadMax and AbsentTTL in LoadOptions.
+	defaultLoadWait  = 10 * time.Second
+	defaultLease     = 5 * time.Second
+	defaultLoadMax   = 5 * time.Minute
+	defaultAbsentTTL = time.Minute
+	// leaseMax is the limit of LoadOptions.Lease.
+	leaseMax = time.Minute
+	// fillSilenceMax is the silence after which a request for the lease to load a key is given up.
+	fillSilenceMax = 2 * time.Second
+	// failuresBeforeBypass is the number of failed reads in a row after which loads with FailOpen skip the cluster.
 	failuresBeforeBypass = 3
 
+	// operationPollInterval is how often a running change of voters is polled.
 	operationPollInterval = 100 * time.Millisecond
 
 	// Each call in flight needs a connection, and net/http would keep only two of them for each node.
 	idleConnectionsMax = 1024
-	idleTimeout        = 30 * time.Second
-	connectTimeout     = 30 * time.Second
+	// idleTimeout is how long an unused connection stays open.
+	idleTimeout = 30 * time.Second
+	// connectTimeout limits the TCP connect, and separately the TLS handshake.
+	connectTimeout = 30 * time.Second
 )

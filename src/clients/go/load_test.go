@@ -7,6 +7,8 @@ import (
 	"testing"
 )
 
+// A read with ?fill= requests the fill lease, the exclusive right to load a missing key. missAndLease
+// grants it with the token 12, and the fill is the write that then stores the loaded value.
 var (
 	miss         = refuse(404, ErrMiss, "")
 	missAndLease = refuse(404, ErrMiss, "", headerFill, "12")

@@ -59,6 +59,8 @@ func (c *Client) Lock(ctx context.Context, name string, ttl, wait time.Duration)
 			go l.sendRelease(c.lifetime)
 			return nil, err
 		}
+		// ErrStaleFence means that a slow acquisition had expired before its first renewal, so the lock is
+		// requested again.
 		isBusy := errors.Is(err, ErrLocked) || errors.Is(err, ErrStaleFence)
 		if !isBusy || !time.Now().Before(waitUntil) {
 			return nil, err
@@ -153,6 +155,7 @@ func (l *Lock) acquire(ctx context.Context, wait time.Duration) (time.Time, erro
 	return start, err
 }
 
+// keepRenewed renews the lock after each third of its TTL. start is the moment from which the TTL counts.
 func (l *Lock) keepRenewed(start time.Time) {
 	for sleep(l.ctx, time.Until(start.Add(l.ttl/3))) {
 		var err error
@@ -197,6 +200,7 @@ func (l *Lock) sendRelease(ctx context.Context) (wasOwner bool, err error) {
 	return err == nil && *body.Released, err
 }
 
+// request returns a request for the lock. The cluster stores a lock in the slot of the key "lock:NAME".
 func (l *Lock) request(method string) *request {
 	key := "lock:" + l.name
 	r := newRequest(classWrite, method, l.client.namespacePath("locks")+"/"+l.escapedName())

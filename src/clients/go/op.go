@@ -170,7 +170,8 @@ func (c *Client) keyFields(key string) object {
 	return object{"ns": c.options.Namespace, "key_b64": []byte(key)}
 }
 
-// classOf returns the class of a batch or a transaction. One that only reads needs no idempotency key.
+// classOf returns the class of a batch or a transaction, which determines how its request may be repeated.
+// One that only reads needs no idempotency key.
 func classOf(lists ...[]Op) class {
 	for _, ops := range lists {
 		for _, op := range ops {

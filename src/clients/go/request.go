@@ -42,7 +42,8 @@ func (c class) isWrite() bool    { return c != classRead && c != classProbe && c
 func (c class) needsProbe() bool { return c == classInvalidation || c == classVoterChange }
 func (c class) isHedged() bool   { return c != classFillRead && !c.needsProbe() }
 
-// request is what all attempts of a call send.
+// request is what all attempts of a call send. A call is one operation of the application, and an attempt
+// is one HTTP request for it.
 type request struct {
 	class  class
 	method string
@@ -159,7 +160,8 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout+r.wait)
 	defer cancel()
 
-	// The node's own timeout is shorter, so that its refusal arrives before the deadline.
+	// The node's own timeout is shorter, so that its refusal arrives before the deadline. A fill read or an
+	// invalidation is not hedged, so it gets only half, which leaves time for a second node.
 	serverTimeout := timeout / 5 * 4
 	if r.class == classFillRead || r.class == classInvalidation {
 		serverTimeout = timeout / 2
@@ -175,8 +177,9 @@ func (c *Client) do(ctx context.Context, r *request) (*response, error) {
 	return c.newCall(r, timeout).run(ctx)
 }
 
-// doIdempotent gives a write its idempotency key and its validity, and makes the call. The validity is the cluster time
-// after which no node may execute the write. If the cluster time is not known yet, a probe fetches it first.
+// doIdempotent gives a write its idempotency key and its validity, and makes the call. The validity is the
+// cluster time (the cluster's replicated clock) after which no node may execute the write. If the cluster
+// time is not known yet, a probe fetches it first.
 func (c *Client) doIdempotent(ctx context.Context, r *request, timeout time.Duration) (*response, error) {
 	deadline, _ := ctx.Deadline()
 	if _, known := c.clock.at(deadline); !known {

@@ -86,7 +86,8 @@ func staySilent(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 
 func breakConnection(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 
-// newClient returns a client that never hedges, unless the options have a hedge delay.
+// newClient returns a client that never hedges (sends another attempt because of silence), unless the
+// options have a hedge delay.
 func newClient(t *testing.T, options Options, nodes ...*fakeNode) *Client {
 	for _, node := range nodes {
 		options.Endpoints = append(options.Endpoints, node.URL)

@@ -60,7 +60,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// backoff returns the wait before a retry that follows this number of earlier waits.
+// backoff returns the wait before a retry that follows this number of earlier waits. It is random, between
+// half and all of the doubling delay, so that clients do not retry in step.
 func backoff(waits int) time.Duration {
 	delay := backoffMin
 	for ; waits > 0 && delay < backoffMax; waits-- {

@@ -160,6 +160,7 @@ func (b entryBody) entry() Entry {
 		entry.Version = *b.Version
 	}
 	if b.ExpiresInMs != nil {
+		// The TTL is at least 1 ms, because 0 would mean that the key never expires.
 		entry.TTL = longer(time.Duration(*b.ExpiresInMs), 1) * time.Millisecond
 	}
 	return entry

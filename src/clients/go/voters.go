@@ -23,10 +23,12 @@ func (c *Client) Voters(ctx context.Context, group uint32) (Membership, error) {
 	return fetch[Membership](ctx, c, newRequest(classRead, http.MethodGet, votersPath(group)))
 }
 
-// AddVoter makes a node a voter of a group, and waits for at most Options.VoterTimeout until that is done. The group
-// is placed manually afterwards.
+// AddVoter makes a node a voter of a group, and waits for at most Options.VoterTimeout until that is done.
+// The group is placed manually afterwards: the cluster replaces only those of its voters that are dead or
+// drained.
 //
-// A change of voters is never hedged. After ErrUnknownOutcome, list the voters, and call it again if necessary.
+// A change of voters is never hedged, that is, sent to a second node while the first is silent. After
+// ErrUnknownOutcome, list the voters, and call it again if necessary.
 func (c *Client) AddVoter(ctx context.Context, group uint32, node uint64) error {
 	r := newRequest(classVoterChange, http.MethodPost, votersPath(group))
 	if err := r.setBody(object{"node": node}); err != nil {

@@ -44,7 +44,8 @@ type Watcher struct {
 	cancel context.CancelFunc
 	closed atomic.Bool
 
-	// source is the response whose stream is being read.
+	// source is the response whose stream is being read, and cursor the position after its latest event, from
+	// which the watch can resume.
 	source *response
 	cursor string
 	// laggingSince is the time since which the node has reported that it is behind, or zero.
@@ -158,7 +159,8 @@ func (w *Watcher) resume() {
 	w.end(w.client.interruption(w.ctx))
 }
 
-// hasFallenBehind detects a node that still sends progress events, but no longer learns of changes.
+// hasFallenBehind detects a node that still sends progress events, but no longer learns of changes. Such an
+// event is a heartbeat, which states that all changes up to AgeMs ago have been sent.
 func (w *Watcher) hasFallenBehind(progress *streamEvent) bool {
 	if progress.data.AgeMs <= watchSilenceMax.Milliseconds() {
 		w.laggingSince = time.Time{}
