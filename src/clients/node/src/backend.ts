@@ -7,7 +7,10 @@
 import type { Settings } from "./options.js";
 import type { Wait } from "./waiting.js";
 
-/** The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. */
+/**
+ * The result of a read. `found` is missing if the key has neither a readable value nor a cached absence. `token` is set
+ * if the read has taken the fill lease.
+ */
 export type Lookup = { found: { value: unknown } | undefined; token: string | undefined };
 
 /** An encoded value for a fill, or null for the key's absence. Without `ttlMs`, the namespace's default applies. */
@@ -21,7 +24,7 @@ export interface Backend {
   encode(value: unknown): Buffer;
   decode(data: Buffer): unknown;
 
-  /** Returns whether the latest requests have failed, so that a load which fails open should send none. */
+  /** Returns whether the latest requests have failed, so that a load which may bypass the cache sends none. */
   hasOutage(): boolean;
 
   /**
@@ -40,7 +43,10 @@ export interface Backend {
    * an earlier request has found that the lock `isBusy`.
    */
   acquireLock(claim: Claim, wait: Wait, isBusy: boolean): Promise<bigint | null>;
-  /** Returns the fencing token that the owner has now, or null. Any other result than `fence` means a loss. */
+  /**
+   * Returns the fencing token that the owner has now, or null. Any other result than `fence` means a loss. `validUntil`
+   * is the `performance.now()` at which the lock expires without this renewal.
+   */
   renewLock(claim: Claim, fence: bigint, validUntil: number): Promise<bigint | null>;
   /** Returns whether the owner still had the lock. */
   releaseLock(claim: Claim): Promise<boolean>;
