@@ -40,13 +40,14 @@ pub type Overrides = BTreeMap<String, String>;
 
 /// The name of the memory limit.
 pub const MEMORY_MAX: &str = "memory-max";
-/// The name of the limit for idempotency records.
+/// The name of the memory limit for idempotency records, which let a retried request get its first result.
 pub const IDEMPOTENCY_MEMORY: &str = "idempotency-memory";
 /// The name of the eviction policy of all namespaces that have none of their own.
 pub const EVICTION_POLICY: &str = "maxmemory-policy";
 /// The name of the keyspace events of all namespaces that have none of their own.
 pub const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
+/// Formats the value that one setting has in a configuration.
 type Render = fn(&Config) -> String;
 
 /// The settings that need no restart, each with the text of its value.
@@ -102,6 +103,8 @@ impl Setting {
     /// The text is not a valid value of this setting.
     pub fn parse_online(&self, text: &str) -> Result<(Config, String), ConfigError> {
         let mut settings = Settings::default();
+
+        // Any valid id will do. Without one, `check_ranges` would reject the configuration.
         settings.node.id = 1;
         self.apply(&mut settings, text)
             .map_err(|reason| ConfigError::new(format!("{}: {reason}", self.name)))?;
@@ -127,6 +130,7 @@ pub struct Capacity {
     own_memory_max: u64,
     /// The memory of its machine or container, in bytes.
     memory_bytes: Option<u64>,
+    /// The most connections on a Redis port that the node's limit of open files allows.
     resp_connections: usize,
     /// The bytes lost to fragmentation of the node's heap, if they lower its memory limit. Otherwise 0.
     pub gap_bytes: u64,
@@ -240,6 +244,7 @@ pub fn describe(config: &Config, overrides: &Overrides) -> Vec<SettingView> {
             (None, None) => setting.default.map(str::to_owned),
         };
         let source = match overrides.get(setting.name) {
+            // The values differ only if `effective` could not apply the cluster's value in full.
             Some(text) if Some(text) == value.as_ref() => "cluster".to_owned(),
             Some(text) => format!("cluster ({text} is more than the node can provide)"),
             None => given.map_or("default".to_owned(), |given| given.origin.to_string()),

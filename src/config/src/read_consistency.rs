@@ -11,7 +11,8 @@ pub enum Consistency {
     /// The read sees every write that was acknowledged before the read began. It uses a read index.
     Linearizable,
     /// The read sees every write that was acknowledged before the read began. The leader serves it without
-    /// contacting a quorum while its lease is valid, and uses a read index otherwise.
+    /// contacting a quorum while its lease is valid, and uses a read index otherwise. This relies on
+    /// bounded clock drift.
     Lease,
     /// A stale read from the local replica. The response states the maximum staleness.
     Local,

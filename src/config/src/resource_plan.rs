@@ -4,6 +4,7 @@
 //! `HostLimits` states what the machine or container provides. `MemoryPlan` and `DiskPlan` derive the size
 //! of each buffer and the highest value of each setting from it, and `Config::fit_to_host` lowers the
 //! settings that are too high. *Gaps* are the memory that is lost to fragmentation of the heap.
+//! The *map* is the in-memory data of one Raft group, and a *volume* is the disk of the data directory.
 //!
 //! The plan sizes only local buffers and admission. Nothing that is read while the log is applied depends
 //! on it, so replicas on unequal machines stay identical.
@@ -27,6 +28,7 @@ const AMPLE_BYTES: u64 = 1 << 50;
 const PROCESS_BYTES: u64 = 16 * MIB;
 /// The buffers get this much memory, plus a tenth of the host's memory limit.
 const BUFFER_BYTES_MIN: u64 = 16 * MIB;
+/// The divisor for the tenth that [`BUFFER_BYTES_MIN`] mentions.
 const BUFFER_DIVISOR: u64 = 10;
 /// The plan allows for heap fragmentation of up to 1/N of the data.
 const FRAGMENTATION_DIVISOR: u64 = 8;
@@ -106,8 +108,8 @@ pub struct MemoryPlan {
     /// One batch of a replayed log or an imported file. It uses the buffers of the clients, who are not
     /// served yet.
     pub recovery_batch_bytes: u64,
-    /// The allocated memory above which writes wait for a snapshot to release the pages that they have
-    /// copied.
+    /// The allocated memory above which writes wait for a snapshot to finish. While one is written, a write
+    /// copies each page of the map that it changes, and the snapshot retains the old page.
     pub heap_bytes_max: u64,
     /// The sum of allocated memory and gaps above which the allocator returns free pages to the operating
     /// system.

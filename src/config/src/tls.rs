@@ -1,8 +1,8 @@
 //! TLS configuration: the files used for clients and for peers, the settings that depend on each other, and
 //! the listeners that other machines can reach. Performs no I/O.
 //!
-//! A valid configuration either encrypts every listener that other machines can reach, or opts out
-//! explicitly.
+//! A valid configuration encrypts and authenticates every listener that other machines can reach, unless it
+//! opts out with `--allow-insecure` or `--allow-insecure-resp`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -69,6 +69,8 @@ impl Config {
     }
 }
 
+/// Appends a message to `errors` for each inconsistent TLS setting, and for listeners that are exposed
+/// without permission.
 pub(super) fn problems(config: &Config, errors: &mut Vec<String>) {
     let pairs = [
         ("--tls-cert", &config.tls_cert, "--tls-key", &config.tls_key),

@@ -9,6 +9,7 @@ use std::time::Duration;
 /// A kind of value that is written as an integer and a unit.
 struct Quantity {
     name: &'static str,
+    /// The lowercase name of each unit, with its size in bytes or in ms.
     units: &'static [(&'static str, u64)],
     /// The expected form, for error messages.
     expected: &'static str,
@@ -147,6 +148,8 @@ fn scaled(bytes: u64) -> (String, &'static str) {
 }
 
 impl Quantity {
+    /// Parses `text`, ignoring case and whitespace. `bare_factor` is the factor of a number without a unit,
+    /// or `None` if a unit is required.
     fn parse_lenient(&self, text: &str, bare_factor: Option<u64>) -> Result<u64, ParseError> {
         let (number, unit) = split_unit(text.trim());
         let factor = if unit.is_empty() { bare_factor } else { self.factor(&unit.to_ascii_lowercase()) };
@@ -190,6 +193,8 @@ fn scale(number: &str, factor: Option<u64>) -> Result<u64, ParseErrorKind> {
     count.checked_mul(factor).ok_or(ParseErrorKind::OutOfRange)
 }
 
+/// Returns whether `text` is a decimal number. Negative and fractional ones count, so that they are
+/// reported as out of range instead of as malformed.
 fn is_number(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let (integer, fraction) = digits.split_once('.').unwrap_or((digits, "0"));

@@ -27,6 +27,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
+/// One second in ms, the unit of all durations that are checked here.
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
@@ -79,6 +80,8 @@ fn check_identity(config: &Config, errors: &mut Vec<String>) {
     ];
     for (index, (name, address)) in listeners.iter().enumerate() {
         let same = |other: &&(&str, Option<SocketAddr>)| {
+            // Port 0 is no conflict: it stands for a disabled listener, or for a port that the system
+            // chooses.
             address.is_some_and(|a| a.port() != 0 && other.1 == Some(a))
         };
         if let Some((other, _)) = listeners[..index].iter().find(same) {
@@ -120,7 +123,7 @@ fn check_bootstrap(config: &Config, errors: &mut Vec<String>) {
     let groups = config.groups as usize;
     let nodes = expect.clamp(1, NODES_MAX);
     let groups_max = REPLICAS_MAX * nodes / config.replication_factor.clamp(1, nodes);
-    // `--groups` does not count the meta group.
+    // `--groups` does not count the meta group, which stores the cluster's metadata.
     let groups_max = groups_max.min(GROUPS_MAX as usize - 1);
     require(
         errors,

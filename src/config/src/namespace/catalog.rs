@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::NamespaceSettings;
 
-/// The name suffix of the namespace that stores mirror *stamps*. A stamp records the last-write-wins rank
-/// of a key's state that came from another cluster.
+/// The name suffix of the namespace that stores mirror *stamps*. A mirror is a process that copies changes
+/// between clusters. A stamp records the last-write-wins rank of a key's state that came from another
+/// cluster.
 pub const MIRROR_STAMPS: &str = ".mirror";
 
 /// The names and settings of all namespaces.
@@ -32,7 +33,8 @@ impl NamespaceCatalog {
         if table.catalog.is_empty() { Ok(Self::default()) } else { serde_json::from_str(&table.catalog) }
     }
 
-    /// Returns the table that groups store for this catalog.
+    /// Returns the table that groups store for this catalog. `epochs` numbers the last change and the last
+    /// deletion of each namespace.
     pub fn to_table(&self, epochs: NamespaceEpochs) -> NamespaceTable {
         let policies = self.settings.iter().filter_map(|(id, settings)| Some((*id, settings.ttl_policy()?)));
         let catalog = serde_json::to_string(self).expect("plain data serialises");
@@ -46,6 +48,7 @@ impl NamespaceCatalog {
         let has_quota = |id| self.settings.get(&id).is_some_and(|own| own.memory_max_bytes.is_some());
         let mut owners = BTreeMap::new();
         for (name, &stamps) in &self.names {
+            // The suffix follows the owner's name, or else its database number.
             if let Some(owner) = name.strip_suffix(MIRROR_STAMPS)
                 && let Some(owner) = self.names.get(owner).copied().or_else(|| owner.parse().ok())
                 && has_quota(owner)

@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The classes of events, in Redis's order. `A` stands for all of them.
+/// The classes of events, in Redis's order: generic, string, list, set, hash, sorted set, expired, evicted,
+/// stream and module. `A` stands for all of them.
 const CLASSES: &str = "g$lshzxetd";
 /// The flags that `A` does not include: `K` and `E` (the channel kinds) and `n` (new keys).
 const OTHERS: &str = "KEn";

@@ -1,5 +1,7 @@
 //! Namespace settings: quotas, eviction policy, TTL policy, replication mode and read-through loader. They
 //! are stored in the cluster metadata and can change at any time.
+//! A namespace is a separate set of keys, like a Redis database. The *origin* is the HTTP service from
+//! which a loader fetches the keys that the cache lacks.
 
 mod catalog;
 mod key_events;
@@ -251,6 +253,7 @@ pub struct LoaderSettings {
 }
 
 impl LoaderSettings {
+    /// The placeholder for the key in `url`.
     const KEY: &str = "{key}";
 
     /// Returns default settings for the given URL.
@@ -318,6 +321,7 @@ pub struct InvalidSettings(String);
 /// missing unit, and would evict every key.
 pub const MEMORY_QUOTA_MIN: u64 = 1 << 20;
 
+/// The name and the highest value of each numeric setting. The lowest value is always 1.
 const NUMERIC_LIMITS: [(&str, u64); 8] = [
     ("memory_max_bytes", i64::MAX as u64),
     ("keys_max", i64::MAX as u64),
@@ -382,6 +386,8 @@ impl NamespaceSettings {
     }
 }
 
+/// Applies `patch` to `target` recursively. Unlike in RFC 7396, a `null` is stored instead of removing its
+/// field.
 fn merge(target: &mut Value, patch: &Map<String, Value>) {
     if !target.is_object() {
         *target = Value::Object(Map::new());

@@ -27,6 +27,7 @@ pub struct Setting {
     pub default: Option<&'static str>,
     /// One sentence for `--help`.
     pub help: &'static str,
+    /// Parses a text (`t` in the definitions) and stores the value in the settings (`s`).
     apply: fn(&mut Settings, &str) -> Result<(), ConfigError>,
 }
 

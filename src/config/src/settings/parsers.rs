@@ -10,6 +10,7 @@ use crate::ConfigError;
 use crate::limits::{CLUSTER_NAME_BYTES_MAX, DRAIN_TIMEOUT_MAX, DRAIN_TIMEOUT_MIN, THREADS_MAX};
 use crate::log_filter;
 
+/// Stores a parsed value in `target`, or returns the parser's error.
 pub(super) fn assign<T>(
     target: &mut T,
     parsed: Result<T, impl Into<ConfigError>>,
@@ -92,6 +93,7 @@ pub(super) fn yes_no(text: &str) -> Result<bool, ConfigError> {
     }
 }
 
+/// Parses `HOST:PORT` addresses that are separated by commas.
 pub(super) fn list(text: &str) -> Result<Vec<String>, ConfigError> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(host_port).collect()
 }
@@ -110,6 +112,8 @@ pub(super) fn host_names(text: &str) -> Result<Vec<String>, ConfigError> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(name).collect()
 }
 
+/// Checks that `text` has the form `HOST:PORT`. The host is not resolved. An `@` is refused, because it
+/// would introduce credentials.
 pub(super) fn host_port(text: &str) -> Result<String, ConfigError> {
     let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port);
     match port.and_then(|port| port.parse::<u16>().ok()) {

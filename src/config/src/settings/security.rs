@@ -6,6 +6,7 @@ use super::Setting;
 use super::parsers::{assign, host_names, number, text, yes_no};
 use crate::{ConfigError, Secret};
 
+/// Defines a setting whose value is the path of a file, and which has no default.
 const fn file(
     name: &'static str,
     help: &'static str,
