@@ -123,7 +123,8 @@ impl Builder {
         Ok((settings, sources))
     }
 
-    /// The path is absolute, because the application may change its working directory while the node runs.
+    /// Returns the data directory as an absolute path, because the application may change its working
+    /// directory while the node runs.
     fn absolute_data_dir(&self) -> Result<String, ConfigError> {
         let invalid = |reason: &dyn fmt::Display| {
             ConfigError::new(format!("the data directory {:?} cannot be used: {reason}", self.data_dir))
@@ -134,14 +135,15 @@ impl Builder {
 
     /// Applies the remaining defaults, validates the settings, and fits them to the budget and the disk.
     fn complete(&self, mut settings: Settings, mut sources: Vec<RawSetting>) -> Result<Settings, NodeError> {
+        // The count is 0 unless the application has installed Quorate's allocator.
         let measures_heap = quorate_alloc::allocated_bytes() > 0;
         let planned_bytes =
             planned_memory(self.memory_bytes, measures_heap).map_err(NodeError::invalid_settings)?;
         apply_defaults(&mut settings, &mut sources, planned_bytes);
 
-        // Validate the settings before the data of a removed node is set aside, so that a mistake moves no
-        // files. If the data is set aside, complete the settings again, because the node then needs a new
-        // id.
+        // With `auto-id`, the files of a node that was removed from its cluster are moved aside. Validate
+        // the settings first, so that a mistake moves no files. If files are moved, complete the settings
+        // again, because the node then needs a new id.
         let complete = |mut config: Config| {
             server::complete_settings(&mut config, &sources, None).map_err(NodeError::invalid_settings)?;
             Ok(config)

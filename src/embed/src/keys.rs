@@ -28,7 +28,8 @@ pub struct Entry {
     pub ttl: Option<Duration>,
 }
 
-/// The time to live of a written key. The maximum TTL and the jitter of its namespace apply as over HTTP.
+/// The time to live of a written key. As over HTTP, its namespace may cap the TTL, and may shorten it
+/// randomly (jitter).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ttl {
     /// The key gets the default TTL of its namespace. If there is none, it never expires.
@@ -201,10 +202,14 @@ async fn read(node: ClusterNode, key: Key, deadline: Instant) -> Result<ReadOk> 
     }
 
     let loaded = node.read_through().load(std::slice::from_ref(&read.key), deadline).await.swap_remove(0)?;
+
+    // The cache is bypassed if it is unavailable or full, and the loader has `fail_open`.
     let mut found = match loaded.bypassed() {
         Some(found) => found,
         None => node.read(read, deadline).await?,
     };
+
+    // If the origin's value could not be cached, the read has missed, so put that value into its result.
     loaded.complete(&mut found);
     Ok(found)
 }

@@ -30,8 +30,8 @@ pub use node::Node;
 /// The allocator of the `quorate` binary, for use as the `#[global_allocator]`. It measures the heap, so a
 /// node can store more data in the same [budget](Builder::new).
 pub use quorate_alloc::Allocator;
-/// The workaround for sled's `sync` command. It overwrites `PATH`, so call it first in `main`, and only if
-/// the application starts no program by its name.
-///
+/// Keeps sled, which stores the snapshots, from running the slow `sync` program whenever it opens a
+/// database. This overwrites `PATH`, so call it first in `main`, and only if the application starts no
+/// program by its name.
 pub use quorate_alloc::clear_search_path;
 pub use quorate_api::error::{Error, ErrorKind, Outcome};

@@ -36,7 +36,9 @@ pub(crate) struct Lifecycle {
     ports: Vec<u16>,
     /// The node while it accepts requests, or else the reason why it does not.
     running: Mutex<Result<Running, String>>,
+    /// The first reason for which the node must stop, if any.
     stop: watch::Sender<Option<StopCause>>,
+    /// The result of the node's task, once it has ended.
     result: watch::Sender<Option<Result<(), NodeError>>>,
 }
 
@@ -171,6 +173,8 @@ impl Lifecycle {
         *self.running.lock() = Ok(Running { node: node.clone(), grace_period });
         let _ = started.send(Started::of(node, http));
 
+        // The report only logs. Its end must not stop the node, so a future that never completes follows
+        // it.
         let report = server::report_until_ready(node).then(|()| std::future::pending());
         let cause = tokio::select! {
             cause = first_value(&self.stop) => cause,
@@ -180,7 +184,9 @@ impl Lifecycle {
         };
         self.stop(cause);
 
-        // The application's requests get the same grace period as those of clients.
+        // The application's requests get the same grace period as those of clients. Each has a receiver of
+        // `requests`, so the channel closes when the last one ends. Dropping `requests` aborts those that
+        // are left.
         let grace_period = server.grace_period();
         let finish_requests = async move { drop(timeout(grace_period, requests.closed()).await) };
         let stopped = server.shutdown_with(node, cause, finish_requests.boxed()).await;
@@ -290,6 +296,7 @@ async fn await_release(within: Duration, is_used: impl Fn() -> bool) -> bool {
     true
 }
 
+/// Returns whether any node, in this process or another, holds a lock file of the data directory.
 fn is_locked(data_dir: &Path) -> bool {
     let mut files = LOCK_FILES.iter().filter_map(|name| File::open(data_dir.join(name)).ok());
     files.any(|file| match file.try_lock_shared() {

@@ -25,7 +25,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) const RELEASE_TIMEOUT: Duration = REQUEST_TIMEOUT_MAX.saturating_add(Duration::from_secs(5));
 /// The same timeout after a failure. It is shorter, because a disk that hangs must not delay the error.
 pub(crate) const RELEASE_AFTER_FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default of `memory-max` is the planned memory divided by this number, as in a container.
+/// The default of `memory-max` is the memory for an embedded node's data and buffers divided by this
+/// number, as in a container.
 pub(crate) const DEFAULT_MEMORY_DIVISOR: u64 = 2;
 /// How often an embedded node checks whether one of its essential tasks has died.
 pub(crate) const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

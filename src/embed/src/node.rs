@@ -57,6 +57,7 @@ impl Node {
 
         match lifecycle.spawn(settings, security).await {
             Ok(started) => Ok(Self { owner, started, namespace: "default".into() }),
+            // The start has failed, and the task's result says why.
             Err(_) => owner.0.stopped().await.and(Err(NodeError::ShutDown)),
         }
     }
@@ -140,6 +141,7 @@ impl Node {
         tokio::select! {
             biased;
             result = request(node, deadline) => result,
+            // Nothing is ever sent on this channel. It closes when a shutdown stops waiting for requests.
             _ = grace_period.changed() => {
                 Err(Error::unknown(ErrorKind::NotReady, "the node stopped before the request had finished"))
             }

@@ -83,10 +83,12 @@ fn bind_http(http: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// The listeners of a node while they serve, and the task that reloads their certificates.
 pub struct Server {
+    /// The listeners' handle to the node, which exists before the node has started.
     starting: Starting,
     http: SocketAddr,
     routes: Arc<ServedRoutes>,
     clients: ClientListeners,
+    /// How the shutdown timeout is divided between client requests and the node.
     budget: ShutdownBudget,
     _certificates: CertificateWatcher,
 }
@@ -111,6 +113,7 @@ impl Server {
                 stopped,
                 budget.clients(),
             )),
+            // Without HTTP, a task that only waits for the stop signal stands in for the listener.
             None => tokio::spawn(stopped.map(Ok)),
         };
 

@@ -134,6 +134,8 @@ impl RespListeners {
 }
 
 impl RespServing {
+    /// Lets the started node expose the Redis metrics, and execute Redis commands that arrive over other
+    /// protocols.
     pub(super) fn attach(&self, node: &ClusterNode) {
         self.resp.register(node);
     }
@@ -141,6 +143,7 @@ impl RespServing {
     /// Resolves if a listener ends before [`Self::stop`], which only a panic causes.
     pub(super) async fn failed(&mut self) {
         if self.listeners.join_next().await.is_none() {
+            // There are no Redis listeners, so none can fail.
             std::future::pending::<()>().await;
         }
     }

@@ -42,6 +42,8 @@ pub(crate) fn is_given(sources: &[RawSetting], name: &str) -> bool {
     sources.iter().any(|raw| raw.name == name && raw.origin != Origin::Default)
 }
 
+/// Returns whether `name` is a Redis command, possibly one that only a newer Redis has. A subcommand,
+/// written as `command|subcommand`, does not count.
 fn is_command(name: &str) -> bool {
     !name.contains('|') && (command_info::by_name(name).is_some() || is_newer_command(name))
 }

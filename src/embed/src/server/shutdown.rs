@@ -1,5 +1,6 @@
-//! Graceful shutdown with a timeout. The node first fails `/readyz`, transfers its roles to other nodes, and
-//! keeps serving for `--shutdown-delay`. Then in-flight client requests finish, and the node closes the log.
+//! Graceful shutdown with a timeout. The node first fails `/readyz`, transfers its roles (its leaderships,
+//! and that of the Sentinel master) to other nodes, and keeps serving for `--shutdown-delay`. Then
+//! in-flight client requests finish, and the node closes the log.
 //!
 //! Shutdown ends within `--drain-timeout` after the delay, and reports any step that it did not complete.
 
@@ -35,6 +36,7 @@ pub enum StopCause {
 pub(super) struct ShutdownBudget {
     /// How long the node keeps serving before the timeout begins.
     delay: Duration,
+    /// The shutdown timeout, `--drain-timeout`.
     total: Duration,
 }
 
@@ -130,6 +132,8 @@ impl Server {
         Box::pin(async move {
             // Keep the certificate watcher alive until the end, because the node still accepts connections.
             let Self { clients, budget, _certificates, .. } = self;
+
+            // From now on, `/readyz` fails.
             node.storage().drain();
 
             // A node that has failed cannot serve, so its clients should leave at once.

@@ -14,7 +14,8 @@ use tracing::{info, warn};
 
 use crate::limits::{PEER_WAIT_REPORT_INTERVAL, REPORT_POLL_INTERVAL};
 
-/// Logs the missing peers whenever they change, and periodically. Returns when the node is ready.
+/// Logs the missing peers whenever they change, and periodically. Once the node is ready, this warns about
+/// unused settings and missing passwords, and returns.
 pub async fn report_until_ready(node: &ClusterNode) {
     let mut reported = String::new();
     let mut reported_at = Instant::now();
@@ -61,6 +62,8 @@ pub(super) fn warn_unencrypted(config: &Config) {
 fn warn_without_password(node: &ClusterNode) {
     let config = node.config();
     let mut open = config.unauthenticated_listeners();
+
+    // Protected mode refuses remote Redis clients without a password, but does not cover HTTP.
     open.retain(|(flag, _)| *flag == "--http" || !config.protected_mode);
     let Some(addresses) = addresses(&open) else { return };
     if node.authenticator().anonymous(Now::at(clock::wall_ms(), clock::boot_ms())).is_ok() {
