@@ -3,6 +3,8 @@
 //! The state machine calls `AppliedState`, which mirrors some values of the map so that other tasks can
 //! read them without its lock, and wakes those tasks. `Progress` lets a task wait until an entry has been
 //! applied.
+//! The *map* is the group's in-memory data. *Group time* is the leader's clock, which each entry carries
+//! and which decides when keys expire.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,8 +41,10 @@ pub(crate) struct AppliedState {
     pub(crate) evictor: Evictor,
     pub(crate) changes: ChangeBuffer,
     pub(crate) blocked_keys: BlockedKeyTable,
+    /// The latest consistency checks, which compare the maps of all replicas.
     pub(crate) checks: Checks,
     pub(crate) commit_demand: CommitDemand,
+    /// Delays log entries while the heap has no space for the pages that they would copy from a frozen map.
     copy_gate: Arc<CopyGate>,
     /// The size of the map, which can be read while the map is locked.
     pub(crate) map_bytes: AtomicU64,
@@ -50,17 +54,20 @@ pub(crate) struct AppliedState {
     next_index: AtomicU64,
     /// The group time of the last applied entry, in ms.
     time_ms: AtomicU64,
+    /// The earliest expiry time of any key, in ms of group time, or [`NO_EXPIRY_TIME`].
     expiry_time: AtomicU64,
     /// The map's version, which counts its changes.
     version: AtomicU64,
     /// The newest version that the snapshot is known to cover.
     snapshot_version: AtomicU64,
+    /// Whether a cross-group transaction locks any key.
     has_locked_keys: AtomicBool,
     /// The last applied entry that began a leadership or changed the membership.
     pub(crate) role_entry: Mutex<Option<LogId>>,
     /// Wakes the task that publishes such changes.
     pub(crate) role_changed: Notify,
-    /// Wakes the ticker when the earliest expiry time moves earlier.
+    /// Wakes the ticker, which proposes the entries that make keys expire, when the earliest expiry time
+    /// moves earlier.
     pub(crate) expiry_time_closer: Notify,
     /// Wakes the task that waits for a change of the map's content.
     pub(crate) content_changed: Notify,
@@ -271,7 +278,8 @@ impl Progress {
         self.until(|last| last.leader_id >= *leader).await
     }
 
-    /// Returns whether the last applied entry is at `floor` or after it.
+    /// Returns whether the last applied entry is at or after `floor`, where the log ended before it was
+    /// cleared.
     pub(crate) fn is_at(&self, floor: LogFloor) -> bool {
         self.0.borrow().is_some_and(|last| LogFloor::from(last) >= floor)
     }

@@ -61,8 +61,8 @@ impl CatchUps {
         Some(Transfer { write_limit, ..catch_up.transfer() })
     }
 
-    /// Takes the sample at the end of an interval, and sets the write limit for the next one. The disk lets
-    /// the log grow by `headroom_bytes`.
+    /// Takes the sample at the end of an interval (`PACE_INTERVAL`), and sets the write limit for the next
+    /// one. The disk lets the log grow by `headroom_bytes`.
     pub(crate) fn pace(&self, view: &GroupView, log: &GroupLogStats, headroom_bytes: u64) {
         let mut applied = self.applied.lock();
         if applied.len() == CAUGHT_UP_INTERVALS {
@@ -78,11 +78,16 @@ impl CatchUps {
             let stream = self.outgoing.stream_to(replica.node);
             let lacks_purged_entries =
                 replica.matched.map_or(0, |index| index + 1) < log.first_index.unwrap_or(0);
+
+            // Skip a replica that is not catching up: it is done, it is unhealthy, or it still waits for a
+            // snapshot.
             if stream.is_none() && (replica.caught_up || !replica.healthy || lacks_purged_entries) {
                 continue;
             }
             let mut catch_up = before.remove(&node).unwrap_or_default();
+
             catch_up.record(Instant::now(), stream, replica, log.bytes / log.entries.max(1));
+            // A snapshot is pinned for a replica while the log after it is retained for that replica.
             let is_repair = self.outgoing.is_pinned_for(node) || view.summary.learners.contains(&node);
             catch_up.write_limit = is_repair.then(|| catch_up.next_write_limit(headroom_bytes));
             replicas.insert(node, catch_up);
@@ -98,8 +103,11 @@ struct CatchUp {
     samples: VecDeque<Sample>,
     /// The index up to which the replica had the log at the last sample.
     matched: u64,
-    /// Whether the log has grown almost as fast as the replica received it.
+    /// Whether the log has grown almost as fast as the replica received it: over a whole window of samples,
+    /// the backlog shrank by less than an eighth of the bytes received. It then stays set.
     is_outpaced: bool,
+    /// The bytes per second that clients may write for this replica's sake. `None` unless it is being
+    /// repaired.
     write_limit: Option<u64>,
 }
 
@@ -111,6 +119,8 @@ struct Sample {
 }
 
 impl CatchUp {
+    /// Adds a sample. `stream` is the snapshot that is being sent to the replica, if any, and `entry_bytes`
+    /// is the average size of a log entry.
     fn record(
         &mut self,
         at: Instant,

@@ -16,6 +16,7 @@ use crate::limits::COMMIT_DEMAND_DURATION;
 pub(crate) struct CommitDemand {
     /// Reads only set this flag, so that they need neither the clock nor a lock.
     was_read: AtomicBool,
+    /// The time until which the replica wants prompt commits, because of the last read.
     until: Mutex<Option<Instant>>,
 }
 

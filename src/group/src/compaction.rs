@@ -38,6 +38,8 @@ impl ReplicaSnapshots {
     /// if Raft has stopped, or if the snapshot was rejected because it would not load.
     pub async fn take(&self, deadline: Instant) -> Result<Option<u64>, ChangeError> {
         let unknown = |error: &dyn std::fmt::Display| ChangeError::Unknown(error.to_string());
+
+        // The map's version counts its changes.
         let version = self.leadership.applied.version();
         let Some(applied) = self.leadership.progress.index() else { return Ok(None) };
         let reached = |metrics: &GroupMetrics| index(metrics.snapshot) >= Some(applied);
@@ -108,6 +110,8 @@ impl ReplicaSnapshots {
             outgoing: self.outgoing.clone(),
             throttle: deps.snapshot_throttle.clone(),
         };
+
+        // The last argument counts the chunks that have arrived, which is not needed here.
         sender.send(&metrics_of(&self.leadership.raft).vote, &stored, &mut 0).await?;
         Ok(covers)
     }

@@ -35,8 +35,10 @@ struct Check {
 pub(crate) struct Checks(Mutex<VecDeque<Check>>);
 
 impl Checks {
-    /// Starts hashing. The check is skipped if too many are running, because the frozen view of each keeps
-    /// old copies of the map's pages that are written meanwhile.
+    /// Starts hashing for the check `id`, whose log entry is at `index`. The check is skipped if too many
+    /// are running, because the frozen view of each keeps old copies of the map's pages that are written
+    /// meanwhile. `reader` registers the frozen view with the node's limit on such copies, until it is
+    /// dropped.
     pub(crate) fn start(&self, id: u64, index: u64, map: &TtlMap, reader: FrozenReader) {
         let mut checks = self.0.lock();
         // A proposal that was sent again is in the log twice.

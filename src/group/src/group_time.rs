@@ -28,6 +28,7 @@ const UNSET: i64 = i64::MIN;
 /// This replica's estimate of the group leader's clock.
 #[derive(Debug)]
 pub(crate) struct GroupClock {
+    /// Group time minus the boot clock, in ms, or [`UNSET`] before any time was received.
     offset: AtomicI64,
     /// When the offset was last adjusted to a leader's clock, which may be this node's, in ms of the boot
     /// clock. Before that, the offset comes from old entries and does not include the time since.
@@ -92,6 +93,9 @@ impl GroupClock {
         if self.leads(leader) {
             return;
         }
+
+        // The first reading replaces the offset. Later ones may lower it only by `slew_ms`, which grows
+        // with the time since the last adjustment.
         let Some(last_ms) = *adjusted_at_ms else {
             *adjusted_at_ms = Some(reading.received_at_ms);
             return self.offset.store(reading.offset(), Ordering::Release);
@@ -121,6 +125,7 @@ impl GroupClock {
     /// Keeps the clock from falling behind the timestamp of an applied entry of `leader`. The entry may be
     /// old, so it never sets the clock back.
     pub(crate) fn observe_entry(&self, leader: &LeaderId, time_ms: u64) {
+        // `mutant!` marks a deliberate bug, which only the tests of the fault checkers enable.
         if mutant!(OldEntrySetsClockBack) && time_ms > 0 && !self.leads(leader) {
             self.offset.store(ClockReading::received_now(time_ms).offset(), Ordering::Release);
         }

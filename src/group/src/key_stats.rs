@@ -5,6 +5,7 @@
 //! over all nodes counts each access once. Unlike the frequency table of eviction, this table is always on,
 //! so it has a fixed size: a new key replaces the least accessed key of its bucket. Updates take no lock, and
 //! concurrent ones may be lost.
+//! A key is identified by its `Position`, the hash by which its group's map orders it.
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
@@ -52,6 +53,7 @@ struct Cell {
     id: AtomicU64,
     reads: AtomicU32,
     writes: AtomicU32,
+    /// The time of the last access, as [`KeyStats::now_s`] returned it. The counts are as of that time.
     accessed_s: AtomicU32,
 }
 

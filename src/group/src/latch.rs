@@ -9,6 +9,8 @@
 //! Requests that wait for a transaction's lock join the same queues, and later transactions may not lock
 //! their keys first. Otherwise transactions that follow each other on a busy key would starve those
 //! requests.
+//! A *batch* is a list of commands that is proposed as a unit. A *ticket* is a request's place in the
+//! queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,6 +56,7 @@ struct Queues {
     last_number: u64,
     requests: BTreeMap<u64, Request>,
     by_key: BTreeMap<Key, KeyQueue>,
+    /// The request number of each latch.
     by_id: BTreeMap<LatchId, u64>,
     /// The invalidations (deletions of all keys with a tag or prefix) that wait for a lock.
     invalidations: BTreeMap<u64, Vec<Invalidation>>,
@@ -69,10 +72,12 @@ struct Request {
     keys: Vec<Key>,
     /// When it was granted. Until then, when it arrived.
     since: Instant,
+    /// Wakes the owner of the ticket when the request may be able to proceed, or was removed.
     changed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
+// Each set contains the numbers of the requests that are queued for one key.
 struct KeyQueue {
     latches: BTreeSet<u64>,
     writes: BTreeSet<u64>,
@@ -377,7 +382,11 @@ impl ReplicaLatches {
     pub async fn acquire(&self, id: LatchId, keys: &[Key]) -> Result<LatchTicket, Contended> {
         let ticket = self.table.enqueue(Some(id), false, keys.to_vec())?;
         ticket.ready().await;
+
+        // Have the queued `Finish` commands, which release locks, proposed without their usual delay.
         let _expedited = self.batcher.cleanup.expedite();
+
+        // Wait until the batches that the leader has already accepted are applied or have failed.
         self.batcher.async_writes.await_admitted().await;
         let writes: Vec<Command> = keys.iter().map(write_to).collect();
         let is_locked = || {

@@ -78,6 +78,8 @@ impl ProgressMonitor {
         let lapsed_term = term_without_lease(group);
         let quorum_checks = self.count(group.id, Problem::Quorum, lapsed_term);
         let reported_term = lapsed_term.filter(|_| quorum_checks >= CHECKS_WITHOUT_QUORUM_MAX);
+
+        // The leader's appends report this term, so that its followers know that it cannot commit.
         group.status.quorum_loss.set(reported_term);
 
         let (problem, transferee) = if disk_checks >= CHECKS_WITHOUT_PROGRESS_MAX {
@@ -152,6 +154,7 @@ fn is_too_slow_for_a_lease(group: &Group, connectivity: &Connectivity) -> bool {
     let voters = group.status().voters();
     match connectivity.quorum_round_trip_ms(group.node, &voters) {
         Some(ms) => u128::from(ms) >= group.leadership.lease().as_millis(),
+        // A narrow link passes only small messages, such as heartbeats.
         None => connectivity.has_narrow_link(group.node, &voters),
     }
 }

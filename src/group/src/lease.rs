@@ -1,5 +1,5 @@
-//! Leader leases: voters promise not to elect another leader for a while, and the leader may then serve reads
-//! without a read round.
+//! Leader leases: voters promise not to elect another leader for a while, and the leader may then serve
+//! reads without a *read round*, the exchange in which a quorum confirms that it still leads.
 //!
 //! In openraft, every voter promises a lease with every append. Six things are missing
 //! (`docs/design/reads.md`):
@@ -240,6 +240,7 @@ impl LeasePromises {
         true
     }
 
+    /// Returns when the last promise ends, or `None` if none is in force.
     pub(crate) fn until(&self) -> Option<Instant> {
         self.state.lock().expires_at()
     }
@@ -288,6 +289,7 @@ pub(crate) struct LeaseDemand {
 struct DemandState {
     /// The time since which every append has requested a lease.
     since: Option<Instant>,
+    /// The time of the last lease read, to within `LEASE_DEMAND_PRECISION`.
     last: Instant,
     /// The last leadership that was transferred. Its leases must no longer be trusted.
     transferred: Option<LeaderId>,
@@ -350,6 +352,8 @@ impl LeaseDemand {
         *state.since.get_or_insert(last)
     }
 
+    /// Returns whether the next append must request a lease. Ends the demand if there was no lease read
+    /// recently.
     pub(crate) fn requests_lease(&self) -> bool {
         let mut state = self.state.write();
         if state.last.elapsed() >= LEASE_DEMAND_DURATION {

@@ -13,8 +13,9 @@
 //! Group::shutdown   stops the replica
 //! ```
 //!
-//! Writes are batched into log entries, linearizable reads share read rounds, and the leader's clock
-//! advances group time. Results reflect only what openraft has committed and this replica has applied.
+//! The replica's data is its in-memory *map*. Writes are batched into log entries, and linearizable reads
+//! share *read rounds*, in which a quorum confirms the leader. The leader's clock advances *group time*, by
+//! which keys expire. Results reflect only what openraft has committed and this replica has applied.
 //!
 //! A group knows nothing of other groups or of the client protocols, and does not forward writes to its
 //! leader. Routing, replica placement and the coordination of cross-group transactions belong to
@@ -178,6 +179,7 @@ pub struct Group {
     log: SharedLog,
     leadership: Leadership,
     batcher: Batcher,
+    /// Handles the Raft messages from peers.
     inbound: Arc<Inbound>,
     snapshot_receiver: SnapshotReceiver,
     status: Arc<ReplicaStatus>,
@@ -189,7 +191,9 @@ pub struct Group {
     /// Guards the commit of the snapshots that this `Group` takes or receives. It is closed when the
     /// replica stops, so that none is committed afterwards.
     commit_guard: CommitGuard,
+    /// The background tasks, which a shutdown aborts.
     tasks: Vec<AbortHandle>,
+    /// Records which essential tasks of the node have died.
     task_monitor: TaskMonitor,
 }
 
@@ -273,6 +277,8 @@ impl Group {
             wire::RECOVER => {
                 self.inbound.election.handle_recovery_poll(self.batcher.clone(), self.leads(), responder)
             }
+            // The next two cases drop the message without a response, because the sender's history
+            // contradicts entries that this replica has committed (see `leadership::divergence`).
             wire::SNAPSHOT_BEGIN
                 if self.leadership.rejects(&wire::decode(body.clone(), wire::Offer::read)?) => {}
             _ if self.leadership.divergence.has_diverged() => {}
@@ -368,6 +374,7 @@ impl Group {
 
     /// Stops the replica; its log and snapshots stay.
     pub async fn shutdown(&self) {
+        // Stop publishing this instance's vote, which would become stale if the replica is opened again.
         self.reads.published.withdraw();
         for task in &self.tasks {
             task.abort();

@@ -1,4 +1,7 @@
 //! Limits, timeouts and intervals of a Raft group.
+//! A *fill lease* is a client's right to fetch a missing key from its origin. An *invalidation* logically
+//! deletes all keys with a tag or prefix. A *read round* is one exchange in which a quorum confirms the
+//! leader. *Group time* is the leader's clock, by which keys expire.
 
 use std::time::Duration;
 
@@ -33,8 +36,9 @@ pub const EVICTION_LOST_AFTER: u64 =
     (FULL_PROPOSALS_IN_FLIGHT_MAX * quorate_primitives::limits::BATCH_COMMANDS_MAX) as u64;
 /// Writes wait for eviction when a group exceeds its quota by more than the quota divided by this number.
 pub const EVICTION_BACKPRESSURE_DIVISOR: u64 = 64;
-/// In a full namespace, fill leases and mirror stamps may still grow to its quota divided by this number, so
-/// that reads through the cache and mirrored deletions keep working.
+/// In a full namespace, fill leases and mirror stamps (which order the changes from another cluster) may
+/// still grow to its quota divided by this number, so that reads through the cache and mirrored deletions
+/// keep working.
 pub const COMPANION_RESERVE_DIVISOR: u64 = 8;
 /// Maximum number of keys examined in one step of the scan for invalidated keys. Other work waits for at most
 /// one step.
@@ -62,13 +66,14 @@ pub const FREQUENCY_KEYS_MIN: usize = 4096;
 pub const FREQUENCY_TRACKING_DIVISOR: u64 = 4;
 /// S3-FIFO evicts from the small queue first while it has more than the key count divided by this number.
 pub const SMALL_QUEUE_DIVISOR: usize = 10;
-/// Keys that are probably locks are exempt from eviction while they use at most the total bytes divided by
-/// this number.
+/// Keys that are probably clients' distributed locks are exempt from eviction while they use at most the
+/// total bytes divided by this number.
 pub const LOCK_EXEMPTION_DIVISOR: u64 = 10;
 /// Longest single attempt of a read, in addition to the round trips. The read is tried again until its own
 /// deadline.
 pub const READ_ATTEMPT_MAX: Duration = Duration::from_secs(1);
-/// A read round also queries the remaining voters after the heartbeat interval divided by this number.
+/// A read round first queries only as many voters as it needs. It also queries the remaining ones after the
+/// heartbeat interval divided by this number.
 pub const HEDGE_DELAY_DIVISOR: u32 = 20;
 /// How long one group may delay a request for read indexes, which other groups share, in addition to the
 /// round trips.
@@ -240,7 +245,8 @@ pub const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const RECOVERY_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of changes in one page of the change feed.
 pub const CHANGES_PAGE_MAX: usize = 1024;
-/// Maximum number of latches, and of writes that wait for them, in one group.
+/// Maximum number of latches (the leader's reservations of keys for a transaction), and of writes that wait
+/// for them, in one group.
 pub const LATCH_TICKETS_MAX: usize = 65_536;
 /// Number of keys whose recent accesses a node counts. Each takes 24 bytes.
 pub const KEY_STATS_KEYS: usize = 1 << 16;

@@ -18,7 +18,7 @@ use crate::leadership::Leadership;
 use crate::limits::LEADERSHIP_POLL;
 use crate::propose::{Batch, Batcher};
 
-/// The manual repairs recorded for one node. They are stored in its identity file.
+/// The manual repairs recorded for one node. They are stored in its identity file, in the data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ManualRepairs {
     /// The logged commands that are skipped instead of applied.

@@ -119,6 +119,8 @@ impl Members {
         let mut responded_at = Instant::now();
         let mut pass_began = responded_at;
         let mut pass_end = self.status.metrics().last_log_index;
+
+        // The learner's best progress so far: its stored index, and its progress in receiving a snapshot.
         let mut received = (None, None);
         let mut stalls_at = responded_at + LEARNER_STALLED_MAX;
 
@@ -228,6 +230,8 @@ impl Members {
     pub async fn remove_voter(&self, node: NodeId) -> Result<(), ChangeError> {
         self.may_remove_voter(node).await?;
         let mut removed = BTreeSet::from([node]);
+
+        // `mutant!` marks a deliberate bug, which only the tests of the fault checkers enable.
         if mutant!(RemoveWithoutJoint) {
             removed.extend(self.status.voters().into_iter().find(|voter| ![node, self.node].contains(voter)));
         }
@@ -433,6 +437,8 @@ impl Members {
         let now = Instant::now();
         self.await_transferee(node, now + deadline.saturating_duration_since(now) / 2).await?;
 
+        // In `async` mode, a write is acknowledged before it is committed. Wait for such writes, and
+        // suspend early acknowledgements, so that the transfer loses none.
         let paused = tokio::time::timeout_at(deadline, self.batcher.async_writes.pause()).await;
         let _paused = paused
             .map_err(|_| ChangeError::TimedOut(format!("group {} timed out committing writes", self.id)))?;
@@ -543,6 +549,9 @@ impl Members {
     ) -> Result<(), ChangeError> {
         // openraft refuses a change until the leader has committed an entry of its own term.
         self.leadership.established().await.map_err(|not| ChangeError::NotLeader(not.0))?;
+
+        // Wait for the writes that were acknowledged before their commit, and suspend such
+        // acknowledgements.
         let _paused = self.batcher.async_writes.pause().await;
         let node = self.node;
         let seen = move |state: &RaftState<TypeConfig>| {

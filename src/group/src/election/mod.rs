@@ -88,7 +88,9 @@ pub(crate) struct Election {
     /// not campaign, and rejects candidates whose log ends before it.
     pub(crate) floor: Option<LogFloor>,
     pub(crate) progress: Progress,
+    /// Restricts voting and campaigning after a power loss.
     pub(crate) recovery: Arc<Recovery>,
+    /// How long to wait for the response to a poll, and for a campaign to begin.
     pub(crate) response_timeout: Duration,
 }
 
@@ -292,6 +294,7 @@ impl Election {
 /// the resulting vote requests, and voters grant a flagged request regardless of leases. The flag must
 /// therefore be removed from all other campaigns.
 #[derive(Debug, Default)]
+// The number is the highest term in which this replica has campaigned on its own initiative.
 pub(crate) struct OwnCampaigns(AtomicU64);
 
 impl OwnCampaigns {
@@ -313,6 +316,7 @@ impl OwnCampaigns {
     }
 }
 
+/// The body of a positive response to a poll or to a `MAY_LEAD` request.
 pub(crate) const YES: [u8; 1] = [1];
 pub(crate) const NO: [u8; 1] = [0];
 
@@ -335,6 +339,7 @@ pub(crate) struct LostLeader {
     pub(crate) leader: LeaderId,
     /// The replica's current vote: for the lost leader itself, or for a later candidate.
     pub(crate) vote: Vote,
+    /// When the next campaign may start: at once if none is running, and otherwise when that one times out.
     pub(crate) retry_at: Instant,
 }
 
@@ -367,6 +372,8 @@ impl LastLeader {
     pub(crate) fn lost_leader(&self) -> Option<LostLeader> {
         let lost_leader = |leader, retry_at| LostLeader { leader, vote: self.vote, retry_at };
         let candidate = self.vote.leader_id;
+
+        // openraft calls a vote committed once its candidate has become the leader.
         if self.vote.committed {
             return (candidate.node_id != self.node).then(|| lost_leader(candidate, self.since));
         }

@@ -62,6 +62,8 @@ impl VoterReport {
 }
 
 impl Election {
+    /// Responds to a recovering replica. This proposes a tick, which is a synced entry without commands. If
+    /// this replica is the leader and commits the tick in time, it reports `has_synced`.
     pub(crate) fn handle_recovery_poll(&self, batcher: Batcher, leads: bool, responder: Responder) {
         let election = self.clone();
         task::spawn(async move {
@@ -73,8 +75,11 @@ impl Election {
         });
     }
 
+    /// Polls the voters, and adjusts how this replica votes, until it has recovered.
     pub(crate) async fn recover(self, log: SharedLog) {
         let group = self.group;
+
+        // Since when a majority has been recovering without interruption.
         let mut majority_since = None;
         tracing::warn!(
             group,
@@ -136,6 +141,7 @@ fn nodes_that(recover: bool, reports: &BTreeMap<NodeId, VoterReport>) -> BTreeSe
     reports.iter().filter(|(_, report)| report.is_recovering == recover).map(|(node, _)| *node).collect()
 }
 
+/// Returns whether a majority of any one configuration is recovering. A joint configuration has two.
 fn is_majority_recovering(voters: &[BTreeSet<NodeId>], reports: &BTreeMap<NodeId, VoterReport>) -> bool {
     voters.chunks(1).any(|voters| is_majority(&nodes_that(true, reports), voters))
 }

@@ -52,5 +52,6 @@ pub(crate) struct LastAppend {
     pub(crate) at: Instant,
     /// The last entry that the append's sender reported as committed.
     pub(crate) committed: Option<LogId>,
+    /// Whether the sender reported that it has been unable to commit for a while.
     pub(crate) lacks_quorum: bool,
 }

@@ -13,9 +13,10 @@
 //!         used u20   when it was last read
 //! ```
 //!
-//! Time is measured by the group's version, which counts the changes to its map. One unit is about a
-//! thousandth of the key count, and the time wraps around. Keys are evicted only while others are written,
-//! so no finer clock is needed.
+//! Time is measured by the group's version, which counts the changes to its map. A parameter `now` is such
+//! a version, and `time` is the same in the units of the cells. One unit is about a thousandth of the key
+//! count, and the time wraps around. Keys are evicted only while others are written, so no finer clock is
+//! needed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 /// Cells per bucket: 64 bytes, one CPU cache line.
 const BUCKET_CELLS: usize = 8;
+/// Buckets per chunk, which is the unit of allocation and of the exchange between replicas.
 const CHUNK_BUCKETS: usize = 1024;
 /// Frequency table cells per live key. The second cell leaves space for as many evicted keys.
 const CELLS_PER_KEY: usize = 2;
@@ -63,6 +65,7 @@ pub(super) struct AccessStats {
 pub struct FrequencyChunk {
     /// The number of keys for which the sender's frequency table was sized.
     pub(super) keys: usize,
+    /// The index of the chunk in the table.
     pub(super) chunk: usize,
     /// The group's version (its change count) at the sending replica.
     version: u64,
@@ -77,7 +80,9 @@ type BucketChunk = Box<[[AtomicU64; BUCKET_CELLS]]>;
 pub(super) struct FrequencyTable {
     /// Chunks are allocated on first use, so that creating a large table is cheap.
     chunks: Vec<OnceLock<BucketChunk>>,
+    /// The number of keys for which the table was sized.
     keys: usize,
+    /// One unit of a cell's time is 2 to the power of this many changes.
     unit_bits: u32,
 }
 
@@ -97,6 +102,7 @@ impl FrequencyTable {
         (self.chunks.len() * CHUNK_BUCKETS * BUCKET_CELLS * size_of::<AtomicU64>()) as u64
     }
 
+    /// Records a read of the key at `position`, the hash by which the map orders it.
     pub(super) fn touch(&self, position: Position, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
@@ -130,6 +136,7 @@ impl FrequencyTable {
         Some(AccessStats { state, reads, queued_for: changes(queued), unused_for: changes(used) })
     }
 
+    /// Moves a key to the end of the S3-FIFO queue `state`, and sets its read count.
     pub(super) fn put(&self, position: Position, state: QueueState, reads: u8, now: u64) {
         let (bucket, tag) = self.bucket(position);
         let time = self.time(now);
@@ -183,9 +190,12 @@ impl FrequencyTable {
         (now >> self.unit_bits) as u32 & TIME_MASK
     }
 
+    /// Returns the bucket and the tag of a key.
     fn bucket(&self, position: Position) -> (&[AtomicU64], u16) {
         let mixed = mix(position.to_number());
         let buckets = (self.chunks.len() * CHUNK_BUCKETS) as u64;
+
+        // Scales the upper 32 bits of the hash to the number of buckets, without a division.
         let number = (((mixed >> 32) * buckets) >> 32) as usize;
         let chunk = self.chunks[number / CHUNK_BUCKETS].get_or_init(empty_chunk);
         (&chunk[number % CHUNK_BUCKETS], mixed as u16)
@@ -274,7 +284,8 @@ fn has_tag(bits: u64, tag: u16) -> bool {
     bits != EMPTY && (bits >> 48) as u16 == tag
 }
 
-/// Returns whether this read increments the counter, which grows logarithmically as in Redis's LFU.
+/// Returns whether this read increments the counter, which has a probability of 1 in `4 * reads`. As in
+/// Redis's LFU, the counter thus grows ever more slowly.
 fn should_increment(seed: u64, reads: u8) -> bool {
     mix(seed) >> 32 < (1 << 32) / (u64::from(reads) * 4)
 }

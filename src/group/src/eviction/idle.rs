@@ -5,6 +5,7 @@
 //! timeout after a read, and usually at most 1.5 times as long. Only the leader evicts; followers report
 //! their reads to it ([`IdleReads::take_report`]). A new leader does not know earlier reads, so it first
 //! waits for one idle timeout.
+//! All times are group time: the leader's clock, as this replica estimates it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::limits::{EVICTED_PER_ENTRY_MAX, IDLE_SCAN_BATCH_MIN, IDLE_SCAN_DIVISO
 /// Bloom filters per idle timeout: one for each of the last four quarters, and the current one.
 const TABLES: usize = 5;
 const BITS_PER_KEY: usize = 16;
+/// The size of the smallest filter, in 64-bit words.
 const WORDS_MIN: usize = 64;
 
 /// A Bloom filter of key positions (Bloom, "Space/Time Trade-offs in Hash Coding with Allowable Errors", CACM
@@ -61,6 +63,7 @@ struct NamespaceReads {
     idle_ms: u64,
     /// The group time since which all reads have been recorded, in ms.
     since_ms: u64,
+    /// When the newest filter was started.
     rotated_ms: u64,
     /// The Bloom filters of the keys that were read, newest first.
     tables: VecDeque<Arc<BloomFilter>>,
@@ -84,7 +87,8 @@ impl NamespaceReads {
 
     fn is_idle(&self, one: &EvictionCandidate, now_ms: u64) -> bool {
         let is_old = one.modified_ms.max(self.since_ms) + self.idle_ms <= now_ms;
-        // Locks never count as idle: they are never read, but their owners still rely on them.
+        // A client's distributed lock (a key that was set with `NX` and a TTL) never counts as idle: it is
+        // never read, but its owner still relies on it.
         is_old && !one.is_lock && !self.tables.iter().any(|table| table.has(one.victim.position))
     }
 }

@@ -7,6 +7,7 @@
 //! client's right to fetch a missing key from its origin): a value fetched before the invalidation must not
 //! be written after it. A lease can be renewed without end, so old leases are revoked before they let the
 //! table of invalidations fill up.
+//! A *version* counts the changes to the group's map, and so orders invalidations and fill leases.
 
 use parking_lot::Mutex;
 use quorate_state::command::{Command, Evict, PurgeInvalidations};
@@ -21,6 +22,7 @@ pub(super) struct Sweep(Mutex<SweepState>);
 
 #[derive(Debug, Default)]
 struct SweepState {
+    /// The scan in progress, if any.
     pass: Option<SweepPass>,
     /// The start of a scan that found nothing. Invalidations from before it can be dropped.
     clean: Option<SweepStart>,
@@ -32,11 +34,15 @@ struct SweepState {
 #[derive(Debug)]
 struct SweepPass {
     begin: SweepStart,
+    /// The lowest token of the fill leases seen so far, or `u64::MAX`. A token is the version at which its
+    /// lease was granted, and invalidations from that version on must be kept.
     oldest_fill_token: u64,
     /// The version of the last invalidation when the scan started. An invalidation migrated from another
     /// group exceeds the map's own version until its slots arrive, which may never happen.
     last_invalidated: u64,
+    /// Where the next step continues.
     from: Position,
+    /// Whether the scan has found anything to evict.
     has_found: bool,
 }
 
@@ -44,6 +50,8 @@ struct SweepPass {
 #[derive(Debug, Clone, Copy)]
 struct SweepStart {
     version: u64,
+    /// The epoch of the group's slot ownership. The purge does nothing if it has changed, because migrated
+    /// slots may have brought invalidated keys.
     epoch: u64,
     at: Instant,
 }
@@ -51,8 +59,11 @@ struct SweepStart {
 /// The result of one step of the scan for invalidated keys.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SweepStep {
+    /// The caller must propose this command, and can then take the next step.
     Apply(Command),
+    /// There is nothing to propose, and the caller can take the next step.
     Next,
+    /// There is nothing to do for now.
     Idle,
 }
 
@@ -91,6 +102,7 @@ impl Sweep {
             has_found: false,
         });
 
+        // The scan also evicts the fill leases that were granted before this time. 0 selects none.
         let leases_before_ms = if map.invalidations().is_half_full() {
             map.time_ms().saturating_sub(OLD_FILL_LEASE_MS)
         } else {

@@ -48,7 +48,7 @@ use crate::limits::{
 /// A group's share of the memory of its nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryShare {
-    /// The number of slots for which the share was computed, from the slot table.
+    /// The number of slots for which the share was computed, from the cluster's table of slot owners.
     pub slots: u64,
     /// The maximum total size of all keys, in bytes.
     pub bytes_max: u64,
@@ -65,7 +65,8 @@ struct GroupQuotas {
     slots: u64,
     /// The maximum total size of all keys, in bytes.
     bytes_max: u64,
-    /// The namespace epoch from which the following fields were derived.
+    /// The namespace epoch, which counts the changes to namespaces, from which the following fields were
+    /// derived.
     namespace_epoch: u64,
     /// The eviction policy of namespaces that are not listed.
     eviction: EvictionPolicy,
@@ -150,12 +151,14 @@ impl GroupQuotas {
     /// Returns the namespace whose memory quota and eviction policy apply to the keys of `namespace`. That
     /// is `namespace` itself, unless it is a companion of another one.
     fn owner_of(&self, namespace: NamespaceId) -> NamespaceId {
+        // The fill leases of a namespace are stored under its id with this bit set.
         let namespace = namespace & !FILL_LEASES;
         self.stamp_owners.get(&namespace).copied().unwrap_or(namespace)
     }
 
     /// Returns the *companions* of `owner`: the internal namespaces in which the server stores records
-    /// about the keys of `owner`, namely their fill leases and the stamps of mirrors.
+    /// about the keys of `owner`. These are fill leases (a client's right to fetch a missing key from its
+    /// origin) and the stamps with which mirrors order changes from another cluster.
     fn companions(&self, owner: NamespaceId) -> impl Iterator<Item = NamespaceId> {
         let stamps = self.stamp_owners.iter().filter(move |(_, of)| **of == owner);
         stamps.map(|(&stamps, _)| stamps).chain([owner | FILL_LEASES])
@@ -188,6 +191,7 @@ impl GroupQuotas {
             || self.namespaces.values().any(|own| own.eviction.can_evict(has_ttl))
     }
 
+    /// Returns whether the map is so close to any quota that access frequencies should be tracked.
     fn are_near(&self, map: &TtlMap) -> bool {
         let is_near = |used: u64, max: u64| used >= max - max / FREQUENCY_TRACKING_DIVISOR;
         let is_own_near = |(namespace, own): (&NamespaceId, &GroupNamespaceQuota)| {
@@ -205,8 +209,9 @@ impl GroupQuotas {
         self.slots.max(map.stored_slot_count() as u64)
     }
 
-    /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota and each namespace's
-    /// quota. Omits those that eviction certainly cannot meet.
+    /// Returns by how much the map, plus `overhead` bytes, exceeds the group's quota (listed under `None`),
+    /// and by how much each namespace exceeds its own. Omits the quotas that eviction certainly cannot
+    /// meet.
     fn excesses(&self, map: &TtlMap, overhead: u64) -> Vec<(Option<NamespaceId>, Excess)> {
         if !self.allow_eviction(map) {
             return Vec::new();
@@ -268,10 +273,15 @@ pub(crate) struct Evictor {
     /// On a follower that tracks access frequencies, the positions of the keys read since the last request
     /// for a read index. The exchange of whole tables would inform the leader too late.
     unreported: Arc<Mutex<Vec<u64>>>,
+    /// The result of [`Self::has_quotas`].
     has_quotas: AtomicBool,
+    /// The result of [`Self::can_evict`].
     evicts: AtomicBool,
+    /// Whether the group may evict, and is close to a quota.
     is_near: AtomicBool,
+    /// Whether a quota is exceeded that eviction may be able to meet.
     is_over: AtomicBool,
+    /// The result of [`Self::is_far_over`].
     is_far_over: AtomicBool,
     /// The exceeded quotas for which the last search found no evictable key: a namespace's, or `None` for the
     /// group's.
@@ -331,6 +341,9 @@ impl Evictor {
         let allows_eviction = quotas.allow_eviction(map);
         let is_near = allows_eviction && quotas.are_near(map);
         let keys = map.key_count() as usize;
+
+        // The frequency table cannot be resized. It is discarded once the key count has more than doubled,
+        // or has fallen below an eighth of a large table's size. A new one is created only near a quota.
         let fits = self
             .frequency
             .read()
@@ -370,6 +383,7 @@ impl Evictor {
         self.evicts.load(Ordering::Relaxed)
     }
 
+    /// Returns the size of the frequency table, which counts towards the group's quota.
     pub(crate) fn bytes(&self) -> u64 {
         self.frequency.read().as_ref().map_or(0, |frequency| frequency.bytes())
     }

@@ -5,6 +5,7 @@
 //! that is written again soon after its eviction goes directly to the main queue. Here the sample stands in
 //! for the two queues: a key's place in its queue is the time since it entered that queue. On recorded
 //! traces this evicts as well as real queues.
+//! Times and ages are measured in changes to the group's map, which its *version* counts.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
@@ -99,6 +100,8 @@ impl<'a> Queues<'a> {
         for resident in sample {
             let Some(stats) = access_stats(resident.victim, now) else { continue };
             let reads = if is_s3_fifo { stats.reads.min(3) } else { 0 };
+            // S3-FIFO counts at most three reads.
+
             let queue = if is_s3_fifo && stats.state == QueueState::New { &mut small } else { &mut main };
             queue.push(Candidate { resident, rank: rank(policy, resident, stats, now), reads });
         }
@@ -129,6 +132,7 @@ impl<'a> Queues<'a> {
                 queue.pop();
             }
 
+            // Two reads promote a key from the small queue. In the main queue, each read saves it once.
             let stays = if from_small { reads > 1 } else { reads > 0 };
             if !stays {
                 return Some(resident);
@@ -170,6 +174,7 @@ fn access_stats(victim: Victim, now: EvictionContext<'_>) -> Option<AccessStats>
     match now.frequency.usage(victim.position, now.version) {
         None => Some(unread(victim, QueueState::New, now)),
         Some(AccessStats { state: QueueState::Evicted, queued_for, .. }) if queued_for <= written_for => {
+            // The key was selected earlier, but still exists. After too long, that eviction counts as lost.
             (queued_for > EVICTION_LOST_AFTER).then(|| unread(victim, QueueState::New, now))
         }
         // The key was written again after its eviction. If that was soon after, promote it (an S3-FIFO ghost

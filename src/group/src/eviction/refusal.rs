@@ -15,6 +15,7 @@ use quorate_state::map::{Lookup, TtlMap, ValuePart};
 use super::{Evictor, GroupNamespaceQuota, GroupQuotas};
 use crate::limits::COMPANION_RESERVE_DIVISOR;
 
+/// The stuck quotas: a namespace's, or `None` for the group's share of memory.
 type StuckQuotas = BTreeSet<Option<NamespaceId>>;
 
 impl GroupQuotas {
@@ -25,6 +26,7 @@ impl GroupQuotas {
         self.eviction_of(namespace).can_evict(has_ttl && !stuck.contains(&Some(namespace)))
     }
 
+    /// Returns whether any write may have to be refused, so that `refusal` needs to be consulted.
     pub(super) fn has_full_namespace(&self, map: &TtlMap, stuck: &StuckQuotas) -> bool {
         self.namespaces.iter().any(|(&namespace, own)| {
             let usage = self.usage(map, namespace);
@@ -38,6 +40,8 @@ impl GroupQuotas {
         })
     }
 
+    /// Returns why a write to `key` must be refused, if it must. The group enforces the part of the
+    /// cluster-wide quota that corresponds to its number of `slots`.
     fn refusal(&self, map: &TtlMap, key: &Key, slots: u64, stuck: &StuckQuotas) -> Option<String> {
         let owner = self.owner_of(key.namespace());
         let own = self.namespaces.get(&owner)?;
@@ -84,6 +88,8 @@ impl Evictor {
             // A `Set` of a value that was uploaded earlier (staged) needs no more memory, but adds the
             // value to the namespace.
             let adds_data = command.growth_on(map) == Growth::Data || matches!(command, Command::Set(_));
+
+            // Skip a command that contains others, because this loop visits those themselves.
             if !adds_data || command.nested().next().is_some() {
                 continue;
             }

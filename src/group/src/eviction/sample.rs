@@ -19,6 +19,9 @@ pub(super) fn evictable(
     size: usize,
 ) -> Vec<EvictionCandidate> {
     let all = usage(map, namespace);
+
+    // Clients' distributed locks (keys that were set with `NX` and a TTL) are not evicted, unless they use
+    // too much of the memory.
     let exempts_locks = all.lock_bytes <= all.bytes / LOCK_EXEMPTION_DIVISOR;
     let mut policies = Policies::of(quotas);
     let mut is_evictable = |one: &EvictionCandidate| {
@@ -34,6 +37,7 @@ pub(super) fn evictable(
 
     // Some keys are not evictable. Replace them, because a smaller sample has worse victims.
     if found.len() >= size / 2 {
+        // Enlarge the second sample by the proportion of keys that the first one has lost.
         let missing = (size - found.len()) * size / found.len().max(1);
         found.extend(sample(map, namespace, missing).into_iter().filter(is_evictable));
         return found;
@@ -113,6 +117,7 @@ fn sample(map: &TtlMap, namespace: Option<NamespaceId>, sample_size: usize) -> V
 
     let mut found = Vec::with_capacity(sample_size + EVICTION_RUN);
     while found.len() < sample_size {
+        // Choose a random slot and hash, and take a few adjacent keys from there.
         let bits = random::bits64();
         let from = Position::within((bits >> 32) as u16 % SLOTS, bits as u32);
         if owned.contains(from.slot()) {

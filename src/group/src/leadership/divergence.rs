@@ -22,7 +22,7 @@ pub struct Divergence {
     pub first_index: u64,
     /// The index of the last entry that the replica knows to be committed.
     pub last_index: u64,
-    /// The version of the replica's map.
+    /// The version of the replica's map, which counts the changes to its data.
     pub version: u64,
     /// Whether one of the entries was synced before it was acknowledged. A power loss cannot explain its
     /// loss.

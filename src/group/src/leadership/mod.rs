@@ -32,6 +32,8 @@ pub(crate) struct NotLeader(pub(crate) Option<NodeId>);
 #[inline]
 pub(crate) fn own_leadership(metrics: &GroupMetrics) -> Result<LeaderId, NotLeader> {
     let vote = &metrics.vote;
+
+    // openraft calls a vote committed once its candidate has become the leader.
     match (vote.committed, vote.leader_id.node_id) {
         (true, node) if node == metrics.id && metrics.state == ServerState::Leader => Ok(vote.leader_id),
         (true, node) if node != metrics.id => Err(NotLeader(Some(node))),
@@ -46,7 +48,9 @@ pub(crate) struct Leadership {
     pub(crate) applied: Arc<AppliedState>,
     pub(crate) progress: Progress,
     pub(crate) map: SharedMap,
+    /// Restricts voting and campaigning after a power loss.
     pub(crate) recovery: Arc<Recovery>,
+    /// Detects committed entries of this replica that its leader lacks.
     pub(crate) divergence: Arc<DivergenceCheck>,
     pub(crate) transport: Transport,
     /// The highest term in which a leader has sent this replica an append.
@@ -106,6 +110,7 @@ impl Leadership {
         })
     }
 
+    /// Records that `leader` has sent this replica an append.
     pub(crate) fn record_leader(&self, leader: LeaderId) {
         self.newest_term.fetch_max(leader.term, Ordering::Relaxed);
     }
@@ -162,7 +167,7 @@ impl Leadership {
     }
 
     /// Returns this node's leader id once all entries from earlier terms are applied. From then on, this
-    /// node's clock defines group time.
+    /// node's clock defines group time, by which keys expire.
     pub(crate) async fn established(&self) -> Result<LeaderId, NotLeader> {
         loop {
             let leader = self.current()?;
@@ -185,14 +190,16 @@ pub(crate) fn led_by(metrics: &GroupMetrics) -> Option<NodeId> {
     metrics.current_leader.filter(|&leader| leader != metrics.id || metrics.state == ServerState::Leader)
 }
 
-/// Returns the voters of both configurations, each once. openraft's `voter_ids` copies several sets for this,
-/// which costs as much as the rest of a read round.
+/// Returns the voters of both configurations, each once. openraft's `voter_ids` copies several sets for
+/// this, which costs as much as the rest of a read round (the exchange in which a quorum confirms the
+/// leader).
 pub(crate) fn voters_of(membership: &StoredMembership) -> impl Iterator<Item = NodeId> {
     let configs = membership.membership().get_joint_config();
     let is_voter = |node: &NodeId| configs.iter().any(|voters| voters.contains(node));
     membership.nodes().map(|(&node, _)| node).filter(is_voter)
 }
 
+/// Returns whether `nodes` contains a majority of each configuration in `voters`.
 pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
     voters.iter().all(|voters| voters.intersection(nodes).count() > voters.len() / 2)
 }

@@ -15,8 +15,9 @@ pub(crate) enum Voting {
     Normal,
     /// The replica neither votes nor campaigns.
     Abstains,
-    /// The replica votes only for a candidate whose log reaches `longest`, and campaigns only if its own log
-    /// does.
+    /// The replica votes only for a candidate whose log reaches `longest`, the end of the longest log that
+    /// the voters have reported. It campaigns only if its own log does (`is_own`). `majority_lost_entries`
+    /// says that a majority is recovering, so that even that log may lack committed entries.
     ForLongest { longest: Option<LogId>, is_own: bool, majority_lost_entries: bool },
 }
 
