@@ -1,7 +1,8 @@
 //! WAL records: their encoding within a batch, and the effect of each on the [`super::index::Index`].
 //!
-//! A record is a one-byte kind followed by its fields. The writer and recovery derive the same [`Effect`]s
-//! from it, so the state of a running log always matches what recovery finds after a crash.
+//! A batch is the unit that the writer writes to a segment file at once. A record in it is a one-byte kind
+//! followed by its fields. The writer and recovery derive the same [`Effect`]s from it, so the state of a
+//! running log always matches what recovery finds after a crash.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -13,6 +14,7 @@ use quorate_primitives::codec::{DecodeError, put_u32, put_u64};
 use crate::deferred_sync::Boot;
 use crate::frame;
 
+// The kinds of records, as stored in their first byte. Each corresponds to a variant of `Effect`.
 const ENTRY: u8 = 1;
 const VOTE: u8 = 2;
 const TRUNCATE: u8 = 3;
@@ -24,8 +26,9 @@ const DEFERS: u8 = 8;
 
 /// The bytes of an entry's record besides its payload: kind, crc, group, id, the entry's kind, length.
 pub(crate) const ENTRY_OVERHEAD: usize = 1 + 4 + 4 + 24 + 1 + 4;
-/// The most bytes that any other record takes, not counting the bytes of a vote.
+/// The most bytes that any other record takes (kind, group, entry id), not counting the bytes of a vote.
 pub(crate) const RECORD_BYTES_MAX: usize = 1 + 4 + 24;
+/// The offset in an entry's record at which the checksummed bytes begin: after the kind and the crc itself.
 const CRC_FROM: usize = 5;
 
 /// The identity of an entry: its index in the group's log, and the leader that appended it.
@@ -73,14 +76,17 @@ pub(crate) enum Effect {
         id: EntryId,
         at: LogPosition,
     },
+    /// A group's Raft vote, which the log does not interpret.
     Vote {
         group: GroupId,
         vote: Bytes,
     },
+    /// A group's entries from the index `from` on are removed.
     Truncate {
         group: GroupId,
         from: u64,
     },
+    /// A group's entries up to and including `upto` are removed.
     Purge {
         group: GroupId,
         upto: EntryId,
@@ -107,6 +113,7 @@ pub(crate) enum Effect {
 #[derive(Debug)]
 pub(crate) struct LogBatch {
     segment: u64,
+    /// The offset in `segment` at which the batch will be written.
     offset: u64,
     pub(crate) bytes: Vec<u8>,
     pub(crate) effects: Vec<Effect>,
@@ -129,6 +136,8 @@ impl LogBatch {
         let out = &mut self.bytes;
         let start = out.len();
         out.push(ENTRY);
+
+        // The crc is filled in below. An entry has its own, because it is read back without its batch.
         put_u32(out, 0);
         put_u32(out, group);
         put_id(out, &entry.id);

@@ -1,10 +1,11 @@
 //! WAL recovery: rebuilds the [`Index`] from a log directory and prepares the tail for new batches.
 //!
+//! The log is a series of numbered segment files, which contain consecutively numbered batches of records.
 //! A batch is written only after the previous one was synced. A crash can therefore tear only the last
 //! batch, and a valid batch header proves that all earlier batches were durable. The log ends at the first
 //! offset without a valid batch. If a later batch header exists anywhere after that offset, the log is
 //! corrupt and recovery fails. A corrupt last batch is indistinguishable from a torn one, so the writer
-//! appends an empty batch (a seal) when the log is idle or closed.
+//! appends a batch without entries (a seal) when the log is idle or closed.
 //!
 //! The exception is a batch that is written while the sync of an earlier one is still deferred. Its header
 //! is marked, and proves nothing about earlier batches. Any subset of such batches may survive a crash.
@@ -48,7 +49,8 @@ pub(crate) struct Recovered {
     pub(crate) index: Index,
     /// The segments of the log. New batches go to the last one.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
-    /// The salt of the log, and the segment to continue.
+    /// The segment to continue, and the log's salt: a random number in all its headers, which distinguishes
+    /// them from those of other logs and from client data.
     pub(crate) segment_id: SegmentId,
     /// The offset in the last segment at which the next batch begins.
     pub(crate) offset: u64,
@@ -61,6 +63,8 @@ pub(crate) struct Recovered {
     pub(crate) active_bytes: u64,
     /// The names of files that can be recycled as segments.
     pub(crate) spares: Vec<String>,
+    /// Identifies the current boot of the machine. Appends whose sync was deferred in an earlier boot may
+    /// be lost.
     pub(crate) boot: Boot,
     /// The end record that is on disk.
     pub(crate) end_record: EndRecord,
@@ -187,19 +191,21 @@ fn classify_files(disk: &dyn Disk, names: Vec<String>) -> Result<(Vec<u64>, Vec<
 #[derive(Debug)]
 struct SegmentScan {
     index: Index,
+    /// The number of the oldest segment.
     oldest: u64,
     /// The end of the log: the segment and the offset after the last valid batch.
     segment_id: SegmentId,
     offset: usize,
     next_batch: u64,
-    /// The byte range of the last valid batches: those not known to be synced.
+    /// The byte range of the last valid batches: those not known to be synced. It is `None` until a valid
+    /// batch has been found.
     last: Option<(usize, usize)>,
     /// The offsets of batches beyond the end of the log that were written after a deferred sync.
     strays: Vec<usize>,
-    /// The first position with a valid header but an invalid batch. It is a torn write unless a valid batch
-    /// follows.
+    /// The segment and offset of the first invalid batch at or after which there is a valid header. It is a
+    /// torn write unless a valid batch follows.
     broken: Option<(u64, usize)>,
-    /// The highest batch number in any valid header.
+    /// The highest batch number in the header of a valid batch, or of the invalid batch directly after one.
     newest: u64,
     /// The groups whose records are readable after the last valid batch of each segment, for corruption error
     /// messages.

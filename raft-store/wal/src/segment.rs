@@ -15,6 +15,7 @@ use crate::error::{io_context, is_disk_full};
 use crate::frame::{BATCH_HEADER_BYTES, HEADER_BYTES, SegmentId, header, segment_name};
 use crate::options::{SpaceLimits, WalOptions, ZERO_FILL_CHUNK};
 
+/// The suffix of a segment that is still being prepared.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".tmp";
 /// The suffix of a spare: an obsolete segment that is kept for recycling.
 pub(crate) const SPARE_SUFFIX: &str = ".spare";
@@ -33,12 +34,15 @@ pub(crate) enum ZeroFill {
 #[derive(Debug)]
 pub(crate) struct SegmentPool {
     disk: Arc<dyn Disk>,
+    /// The log's random number, which is written into the header of each segment.
     salt: u64,
+    /// The full size of a segment. Only files of exactly this size are recycled.
     segment_bytes: u64,
     /// The file count, excluding the next segment, below which more than one obsolete segment is kept for
     /// recycling. One is always allowed.
     files_max: usize,
-    /// The limits on disk space. Spares up to `limits.spare_bytes` are kept even above `files_max`.
+    /// The limits on disk space. Spares up to `limits.spare_bytes` are kept even above `files_max`, and
+    /// `limits.kept_free_bytes` of the disk are left free for a snapshot.
     pub(crate) limits: SpaceLimits,
     spares: Vec<String>,
     /// The segments below this number are never recycled, because the log has shrunk since they were written.

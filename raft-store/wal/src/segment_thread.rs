@@ -1,4 +1,9 @@
-//! The background thread that preallocates the next WAL segment and removes old ones.
+//! The background thread that preallocates the next WAL segment and removes old ones, so that the writer
+//! does not wait for these file operations. The two communicate through the `Preallocator` (`supply`).
+//!
+//! To *retire* a segment is to remove it, or to keep it as a spare file for recycling. A *restart* discards
+//! the unused files when the log shrinks, and begins again with a small segment. To *overdraw* is to use
+//! the disk space that is kept free for a snapshot, for an operation that must not wait, such as a vote.
 
 use std::fmt::Debug;
 use std::io;
@@ -119,6 +124,9 @@ impl SegmentSource for InlineSource {
     }
 }
 
+/// A piece of the thread's work. `Prepare` has a segment's number and its size in bytes. `ApplyLimits`
+/// removes surplus spare files. `DiscardUnused` removes all of them for a restart, and the segment `next` too
+/// if it is prepared.
 enum Job {
     Retire(Retired),
     Prepare(u64, u64),
@@ -240,7 +248,8 @@ impl Drop for BackgroundWorker {
     }
 }
 
-/// Removals come first because they free space. Nothing is preallocated once the log is closing.
+/// Returns the next job, if any. Removals come first because they free space. Nothing is preallocated once
+/// the log is closing.
 fn next_job(state: &mut PreallocatorState, last_attempt: Option<(u64, u64)>) -> Option<Job> {
     if let Some((next, bytes)) = state.restart.take() {
         state.requested = Some((next, bytes));

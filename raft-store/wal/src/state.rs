@@ -31,16 +31,20 @@ pub(crate) fn closed() -> io::Error {
 /// The log's in-memory state.
 #[derive(Default)]
 pub(crate) struct WalState {
+    /// The entries that callers can read, including those that are not written yet.
     pub(crate) view: View,
     /// The cache size that was set at run time, if any. It overrides `WalOptions::cache_bytes`.
     pub(crate) cache_bytes: Option<u64>,
+    /// What the batches that have been written contain, and where.
     pub(crate) index: Index,
+    /// Identifies the current boot of the machine, for the markers of deferred syncs (see `may_defer`).
     pub(crate) boot: Boot,
     /// The open segments, oldest first.
     pub(crate) files: BTreeMap<u64, Arc<dyn DiskFile>>,
     /// The size of each open segment, in bytes.
     file_sizes: BTreeMap<u64, u64>,
-    /// Whether the writer should begin to replace all segments.
+    /// Whether the writer should begin to shrink the log, by copying the entries that are still needed to
+    /// new, small segments.
     pub(crate) shrink_requested: bool,
     pub(crate) queue: VecDeque<LogOperation>,
     pub(crate) stats: WalStats,
@@ -119,7 +123,8 @@ impl WalState {
             LogChange::Truncate { group, from } => self.view.truncate(*group, *from, stored),
             LogChange::Purge { group, upto } => self.view.purge(*group, *upto, stored),
             LogChange::Clear { group } => self.view.clear(*group),
-            // Votes and recovery records become visible only once they are durable.
+            // A vote, and `Recovered`, which clears a group's deferred-sync marker, become visible only
+            // once they are durable.
             LogChange::Vote { .. } | LogChange::Recovered { .. } => {}
         }
         Ok(())
@@ -274,6 +279,7 @@ impl WalState {
 /// their callbacks can run after all locks are released.
 #[derive(Default)]
 pub(crate) struct Completions {
+    /// The bytes of queue capacity that the operations have occupied. The writer's driver releases them.
     pub(crate) charged: usize,
     done: Vec<Callback>,
     failure: Option<LogFailure>,

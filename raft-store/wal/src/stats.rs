@@ -84,7 +84,9 @@ fn doubling_histogram(first: f64) -> Histogram {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchStats {
     pub(crate) operations: usize,
+    /// The bytes written for the batch.
     pub(crate) bytes: usize,
+    /// The part of `bytes` that consists of entries which compaction copied from an old segment.
     pub(crate) relocated: usize,
     /// The duration of the batch's sync in ns, or `None` if the sync was deferred.
     pub(crate) sync_ns: Option<u64>,

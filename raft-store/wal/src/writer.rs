@@ -3,13 +3,16 @@
 //!
 //! The writer never extends a file. It starts a batch only where all of it fits into preallocated blocks.
 //! Otherwise operations wait (they are *stalled*), except those that a node needs to keep voting and to
-//! free space. The end of each segment is a *reserve* for those (see `StalledQueue`).
+//! free space. The end of each segment is a *reserve* for those (see `StalledQueue`). The *active* segment
+//! is the one being written, and it is *fresh* until its first batch. An append may allow a *deferred*
+//! sync: it then completes once it is written, and is synced within `sync_within`.
 //!
 //! The writer also maintains the log:
 //! - *Compaction* copies (relocates) the live entries of the oldest segment to the active one, so that the
 //!   old segment can be removed. An entry is *live* until it is purged or truncated.
 //! - *Shrinking* does the same for all segments, on request.
-//! - A *seal* is an empty batch that an idle log writes to prove that the previous batch was durable.
+//! - A *seal* is a batch without entries that an idle log writes to prove that the previous batch was
+//! durable.
 //! - The *end record* is a file that states how far the log reaches, so that recovery detects a lost end.
 
 use std::collections::VecDeque;
@@ -37,7 +40,8 @@ use crate::state::{Completions, WalState};
 use crate::stats::BatchStats;
 use crate::{compaction, disk_full, frame};
 
-/// An old segment is compacted once less than 1/N of it is live.
+/// A segment or the whole log counts as sparse, and so as worth compacting or shrinking, once less than 1/N
+/// of it is live.
 const SPARSE_DIVISOR: u64 = 4;
 
 /// The only writer of a log.
@@ -50,12 +54,13 @@ pub(crate) struct Writer {
     /// Whether the segment after the active one was zero-filled.
     next_zeros: ZeroFill,
     next_batch: u64,
-    /// Whether the log is sealed, which means that its last batch is empty.
+    /// Whether the log is sealed, which means that its last batch is a seal.
     sealed: bool,
     /// When the oldest unsynced batch was written, by the log's clock.
     unsynced_since_ns: Option<u64>,
     /// Whether the last flush ran out of disk space.
     stalled: bool,
+    /// The position in the oldest segment up to which compaction has relocated the live entries.
     compaction_cursor: Cursor,
     /// Whether [`Self::compact`] is in progress, with no other write since its last step.
     compacting: bool,
@@ -65,6 +70,7 @@ pub(crate) struct Writer {
     end_record: EndRecord,
     /// The obsolete segments that must stay until the end record no longer includes them.
     retired: Vec<Retired>,
+    /// An empty buffer, whose allocation the next batch reuses.
     buffer: Vec<u8>,
 }
 
@@ -243,6 +249,8 @@ impl Writer {
         Ok(())
     }
 
+    /// Writes the relocated entries `moved` and then `operations` as one batch. `upto` is the number up to
+    /// which all operations are then written, or `None` if this batch does not advance it.
     fn write_batch(
         &mut self,
         memory: &Mutex<WalState>,
@@ -459,6 +467,8 @@ impl Writer {
         memory.lock().retry = true;
     }
 
+    /// Returns whether no seal is to be written: the log has one, the active segment has no batch yet, or a
+    /// seal would not fit.
     pub(crate) fn is_sealed(&self) -> bool {
         self.sealed || self.active.is_fresh() || !self.active.fits(BATCH_HEADER_BYTES, 0)
     }
@@ -535,6 +545,7 @@ impl Writer {
         mut batch: LogBatch,
         deferred: bool,
     ) -> io::Result<(Vec<Effect>, usize, Option<u64>)> {
+        // This only completes the batch's header. It is unrelated to sealing the log.
         frame::seal(&mut batch.bytes, self.active.segment_id, self.next_batch)?;
         if self.unsynced_since_ns.is_some() {
             frame::mark_previous_unsynced(&mut batch.bytes);

@@ -18,10 +18,12 @@ use crate::writer::Writer;
 /// The state that the handles and the threads of a log share.
 pub(crate) struct LogShared {
     pub(crate) memory: Mutex<WalState>,
+    /// Wakes the writer's thread.
     pub(crate) work: Condvar,
     /// One permit for each free byte of queue capacity.
     pub(crate) space: Semaphore,
     pub(crate) options: WalOptions,
+    /// The state through which the preallocation thread supplies the next segment.
     pub(crate) supply: Arc<Preallocator>,
 }
 
@@ -49,6 +51,7 @@ impl LogShared {
         Ok((shared, writer))
     }
 
+    /// Makes the writer retry the operations that wait for disk space.
     pub(crate) fn wake(&self) {
         self.memory.lock().retry = true;
         self.work.notify_one();
@@ -60,7 +63,9 @@ pub(crate) struct Driver(pub(super) Arc<LogShared>);
 
 /// The next step of the writer's thread.
 enum NextStep {
+    /// Writes the queued operations.
     Flush,
+    /// Syncs the batches that were acknowledged before their sync.
     Sync,
     Idle,
     Stop,
@@ -80,7 +85,8 @@ impl Driver {
         self.shutdown(&mut writer);
     }
 
-    /// Runs one step of idle maintenance: compacts old segments, then seals the log with an empty batch.
+    /// Runs one step of idle maintenance: compacts old segments, then seals the log. A seal is a batch
+    /// without entries, which proves to recovery that the previous batch was durable.
     pub(crate) fn idle_step(&self, writer: &mut Writer) -> Completions {
         self.complete(writer.compact(&self.0.memory));
         if writer.is_compacting() { Completions::default() } else { writer.seal(&self.0.memory) }

@@ -10,7 +10,7 @@ const SECTOR: usize = 512;
 pub(super) struct Content {
     pub(super) durable: Vec<u8>,
     pub(super) current: Vec<u8>,
-    /// Writes since the last sync.
+    /// The writes since the last sync, each with its offset.
     pub(super) pending: Vec<(usize, Vec<u8>)>,
 }
 

@@ -27,10 +27,14 @@ pub enum Fault {
 
 #[derive(Debug, Default)]
 struct State {
+    /// Every file that was ever created. A file's number is its index here, like an inode number.
     files: Vec<Content>,
+    /// The directory as readers see it: the file number for each name.
     names: BTreeMap<String, usize>,
+    /// The directory as of its last sync.
     durable_names: BTreeMap<String, usize>,
     operations: u64,
+    /// The injected fault, after the value of `operations` at which it occurs.
     fault: Option<(u64, Fault)>,
     /// The maximum total size of all linked files, in bytes.
     capacity: Option<usize>,
