@@ -99,9 +99,8 @@ impl<'a> Queues<'a> {
         let mut main = Vec::with_capacity(sample.len());
         for resident in sample {
             let Some(stats) = access_stats(resident.victim, now) else { continue };
-            let reads = if is_s3_fifo { stats.reads.min(3) } else { 0 };
             // S3-FIFO counts at most three reads.
-
+            let reads = if is_s3_fifo { stats.reads.min(3) } else { 0 };
             let queue = if is_s3_fifo && stats.state == QueueState::New { &mut small } else { &mut main };
             queue.push(Candidate { resident, rank: rank(policy, resident, stats, now), reads });
         }
