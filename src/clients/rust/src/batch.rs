@@ -39,7 +39,8 @@ impl Progress {
         }
     }
 
-    /// Combines the result of a later response with this one.
+    /// Combines the result of a later response with this one. A settled result stays. If an earlier attempt
+    /// may have applied the write, a later error that is not settled cannot rule that out.
     fn merge(self, later: Self) -> Self {
         match (self, later) {
             (earlier, _) if earlier.is_settled => earlier,
@@ -128,6 +129,9 @@ fn parse(
     let mut parsed = Vec::new();
     for (operation, json) in operations.iter().zip(results) {
         let result = operation.parse_result(json, endpoint)?;
+
+        // `stored` means that the cluster has recorded this result under the idempotency key, even if it is
+        // an error.
         let ResultStatus { stored, .. } = serde_json::from_str(json.get())?;
         let is_settled = operation.is_write() && (result.is_ok() || stored == Some(true));
         parsed.push(Progress { result, is_settled });

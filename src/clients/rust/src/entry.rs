@@ -135,6 +135,8 @@ impl FetchedEntry {
 }
 
 impl ReceivedEntry {
+    /// Returns whether a change event includes the entry. `value` cannot show that, because the JSON value
+    /// `null` is read as `None`.
     pub(crate) fn has_value(&self) -> bool {
         self.created_ms.is_some()
     }
@@ -150,6 +152,9 @@ impl ReceivedEntry {
             (Some(value), None) if value.get().starts_with('"') => {
                 let text: String =
                     serde_json::from_str(value.get()).map_err(|error| invalid_entry(&error.to_string()))?;
+
+                // The node sends bytes that are valid UTF-8 as a string too. Only the content type
+                // distinguishes them from text.
                 if self.content_type.is_some() {
                     EntryValue::Bytes(text.into())
                 } else {
@@ -194,6 +199,7 @@ pub struct Put {
     pub(crate) if_version: Option<u64>,
     pub(crate) if_absent: bool,
     pub(crate) if_present: bool,
+    /// The value of the fence header: a lock's name and its fencing token.
     pub(crate) fence: Option<String>,
 }
 

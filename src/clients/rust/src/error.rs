@@ -16,7 +16,8 @@ const TEXT_MAX: usize = 200;
 /// a write may have been applied.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    /// The request, an address or an option is not valid. Nothing was sent.
+    /// The request, an address or an option is not valid, and nothing was sent. An entry or a change event
+    /// that cannot be decoded is reported in this way too.
     #[error("{0}")]
     Invalid(String),
     /// No node accepted a connection. Nothing was sent.
@@ -66,7 +67,8 @@ pub struct ProblemDetails {
     /// The node that responded.
     #[serde(skip)]
     pub endpoint: String,
-    /// The fill token, if this client was granted the fill lease for a missing key.
+    /// The fill token, if this client was granted the fill lease: the exclusive right to load the missing
+    /// key from the origin, which is the application's own data source.
     #[serde(skip)]
     pub fill: Option<u64>,
     /// Whether the key is negatively cached, that is, known to be missing at the origin.
@@ -110,6 +112,8 @@ impl ProblemDetails {
         self.retry_after_ms.map(Duration::from_millis)
     }
 
+    /// Returns whether a retry may succeed. `origin-failed` has the status 502, but reports a failure of
+    /// the origin and not of the cluster.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self.status, 408 | 429 | 500 | 502 | 503 | 504)
             && self.problem_type() != ProblemType::OriginFailed

@@ -69,6 +69,7 @@ impl fmt::Debug for HttpPeers {
 impl HttpPeers {
     /// Creates a transport with an empty connection pool. Without `tls`, it trusts the system's CAs.
     pub fn new(tls: Option<Arc<ClientConfig>>) -> Self {
+        // The connector requires a TLS configuration, but this pool never uses it.
         let unencrypted = new_pool(Arc::new(trusting(RootCertStore::empty()).with_no_client_auth()));
         Self { tls, unencrypted, encrypted: Arc::default() }
     }
@@ -84,6 +85,8 @@ impl HttpPeers {
 
 fn new_pool(tls: Arc<ClientConfig>) -> Pool {
     let mut tcp = HttpConnector::new();
+
+    // Let `https` URIs pass, because the connector around this one adds TLS.
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     let connector = NodeConnector::new(Timeout::new(HttpsConnector::from((tcp, tls)), CONNECT_TIMEOUT));

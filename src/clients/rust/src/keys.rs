@@ -163,7 +163,8 @@ impl Client {
         self.request(Method::PATCH, key).json(body)
     }
 
-    /// Returns a hedged request for a key.
+    /// Returns a request for a key that is retried and *hedged*: also sent to another node if the first is
+    /// silent. A write gets an idempotency key, so it is still applied at most once.
     pub(crate) fn request(&self, method: Method, key: &[u8]) -> ApiRequest {
         ApiRequest::for_key(method, &self.namespace, key, "").at_most_once()
     }

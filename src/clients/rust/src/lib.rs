@@ -113,7 +113,8 @@ const NAMESPACE: &str = "default";
 /// The longest time for which one call waits at a node for a key or a lock. It is short because the client
 /// cannot distinguish a node that waits from one that is paused.
 const NODE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often a fill lease or a lock is renewed within its TTL, so that it survives a failed renewal.
+/// How often a lock or a fill lease (the right to load a missing key) is renewed within its TTL, so that it
+/// survives a failed renewal.
 const RENEWALS_PER_TTL: u32 = 3;
 /// The longest wait. A longer one could overflow an `Instant`.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -127,7 +128,10 @@ pub struct Client {
     namespace: Arc<str>,
     timeout: Duration,
     membership_timeout: Duration,
+    /// The silence after which a call *hedges*: it sends another attempt without waiting for the first to
+    /// fail.
     hedge_delay: Duration,
+    /// Whether the client learns the other nodes from the cluster.
     has_discovery: bool,
     fails_fast: bool,
 }
@@ -139,6 +143,7 @@ struct Shared {
     /// The client's estimate of the cluster's replicated clock, taken from response headers. A write with an
     /// idempotency key uses this clock to state how long it is valid.
     clock: ClusterClock,
+    /// The limit on hedges.
     budget: HedgeBudget,
 }
 

@@ -42,6 +42,7 @@ pub struct LockGuard {
     lock: OwnedLock,
     /// The time before which the lock cannot expire. It is in the past once the lock is lost.
     valid_until: watch::Receiver<Instant>,
+    /// Sending stops the renewals. Dropping it instead also makes the background task release the lock.
     stop: oneshot::Sender<()>,
     /// The background task that renews the lock. It returns the error of a renewal that the server has
     /// refused.
@@ -86,6 +87,8 @@ struct Acquisition<'a> {
 impl Acquisition<'_> {
     async fn try_once(&mut self, ttl: Duration, wait: Duration) -> Result<Option<LockGuard>, ClientError> {
         let mut started = Instant::now();
+
+        // Set the flag before the call, because this future may be dropped while the request is in flight.
         let may_have_owned = std::mem::replace(&mut self.may_own_lock, true);
         let lock = match self.client.acquire_lock(self.name, &self.owner, ttl, wait).await {
             Ok(Some(lock)) => lock,

@@ -28,6 +28,7 @@ impl OwnedLock {
         Duration::from_millis(self.expires_in_ms)
     }
 
+    /// Returns the value of the header that makes a write conditional on this lock.
     pub(crate) fn header(&self) -> String {
         format!("{}={}", encode(self.name.as_bytes()), self.fence)
     }
@@ -51,6 +52,9 @@ impl Client {
         let until = after(wait);
         loop {
             let left = until.saturating_duration_since(Instant::now());
+
+            // Each call waits only briefly, because the client cannot distinguish a node that waits from
+            // one that is paused.
             match self.call_json(&request.clone().waiting(left.min(NODE_WAIT_MAX))).await {
                 Err(error) if error.is_definitely(ProblemType::Locked) => {}
                 result => return result.map(Some),

@@ -64,7 +64,8 @@ pub struct MirrorStats {
     pub stale: AtomicU64,
     /// Full copies started.
     pub copies: AtomicU64,
-    /// All changes up to this boot clock time, in ns, have been mirrored. 0 until a full copy is complete.
+    /// All changes up to this time have been mirrored, in ns on the boot clock (a monotonic clock that also
+    /// runs during suspend). 0 until a full copy is complete.
     mirrored_ns: AtomicU64,
     /// The last error of each key that could not be mirrored.
     failed: Mutex<BTreeMap<Bytes, String>>,
@@ -124,7 +125,8 @@ struct NamedKey {
     time_ms: u64,
 }
 
-/// The time and version of a key's deletion, if it was deleted.
+/// The time in Unix ms and the version of a key's deletion, if it was deleted. The source gets both, so
+/// that the deletion can be ranked against a write in the other cluster.
 type Deletion = Option<(u64, u64)>;
 type KeyBatch = BTreeMap<Bytes, Deletion>;
 
@@ -173,6 +175,7 @@ impl<D: MirrorDestination> Mirror<D> {
 
     async fn copy_and_follow(&self) -> Result<(), D::Error> {
         let after = retry_temporary(|| self.to.saved_cursor()).await?;
+        // `in_sync` is false while a full copy is needed.
         let mut in_sync = after.is_some();
         let options = WatchOptions { prefix: self.prefix.clone(), values: false, progress: PROGRESS, after };
         let mut changes = self.from.changes(options);
@@ -349,6 +352,7 @@ impl<D: MirrorDestination> Mirror<D> {
         Ok(())
     }
 
+    /// Adds keys to the backlog.
     fn defer(&self, keys: KeyBatch) {
         if !keys.is_empty() {
             self.backlog.lock().keys.extend(keys);

@@ -69,7 +69,8 @@ pub struct NearCache {
 struct NearShared {
     options: NearCacheOptions,
     entries: Cache<Vec<u8>, NearEntry, EntryWeight>,
-    /// Entries read before this boot clock time, in ns, are not covered by the change feed.
+    /// Entries read before this boot clock time, in ns, are not covered by the change feed. It is
+    /// `u64::MAX` until the feed has started, so no entry is served before that.
     followed_from_ns: AtomicU64,
     /// All changes up to this boot clock time, in ns, have been received.
     caught_up_ns: AtomicU64,
@@ -79,6 +80,7 @@ struct NearShared {
 #[derive(Debug, Clone)]
 struct NearEntry {
     found: Option<Arc<FetchedEntry>>,
+    /// When the read was sent, in ns on the boot clock.
     read_ns: u64,
     /// The earliest time at which the key may expire, in ns on the boot clock.
     expires_ns: u64,

@@ -71,6 +71,7 @@ pub(crate) struct OperationBody<'a> {
     put: Option<PutBody<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<i64>,
+    /// The value from which an increment of a missing key starts.
     #[serde(skip_serializing_if = "Option::is_none")]
     init: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,10 +82,11 @@ pub(crate) struct OperationBody<'a> {
     if_absent: bool,
 }
 
-/// The fields that every result of an operation has, whether it is a success or a problem.
+/// The fields that a result of an operation can have whether it is a success or a problem.
 #[derive(Deserialize)]
 pub(crate) struct ResultStatus {
     status: u16,
+    /// Whether the cluster has recorded this result under the idempotency key, so that every retry gets it.
     pub(crate) stored: Option<bool>,
 }
 

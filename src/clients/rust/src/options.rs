@@ -21,12 +21,13 @@ pub struct ClientOptions {
     /// A complete TLS configuration instead of `ca_file`, for example with a client certificate. See
     /// [`tls_from_files`](crate::tls_from_files).
     pub tls: Option<Arc<rustls::ClientConfig>>,
-    /// The time for a call, with all its attempts. The default is 5 s.
+    /// The time for a call, with all its attempts (HTTP requests). The default is 5 s.
     pub timeout: Duration,
     /// The time for adding or removing a voter. The default is 60 s.
     pub membership_timeout: Duration,
-    /// The silence after which a call sends another attempt. The default is 300 ms. Raise it if the round
-    /// trip to the cluster is longer than 100 ms.
+    /// The silence after which a call *hedges*: it sends another attempt without waiting for the earlier
+    /// ones to fail. The default is 300 ms. Raise it if the round trip to the cluster is longer than 100
+    /// ms.
     pub hedge_delay: Duration,
     /// Whether to learn the other nodes from the cluster, and to send each call to a replica of its key. By
     /// default, only `endpoints` are used.

@@ -38,11 +38,12 @@ pub enum ProblemType {
     OperationRunning,
     /// The change would leave a group without a majority.
     WouldLoseQuorum,
-    /// The validity of a write has passed.
+    /// A write with an idempotency key has arrived after the time until which it was valid, which it states
+    /// in `X-Quorate-Valid-Until-Ms`.
     RequestExpired,
     /// A condition of a write is false.
     VersionMismatch,
-    /// The lock of a fenced write or a renewal has expired or has a new owner.
+    /// A write or a renewal has named the fencing token of a lock that has expired or has a new owner.
     StaleFence,
     /// A size limit was exceeded.
     TooLarge,
@@ -56,13 +57,14 @@ pub enum ProblemType {
     NotANumber,
     /// Another owner has the lock.
     Locked,
-    /// The node is overloaded, or the budget for idempotency records is full.
+    /// The node is overloaded, or the memory for the recorded results of writes with idempotency keys is
+    /// full.
     QueueFull,
     /// A rate limit was exceeded.
     RateLimited,
     /// The node had an internal error.
     Internal,
-    /// The namespace's loader could not fetch the key.
+    /// The namespace's read-through loader could not fetch a missing key from its origin server.
     OriginFailed,
     /// The group has no leader.
     NoLeader,
@@ -70,7 +72,7 @@ pub enum ProblemType {
     NotReady,
     /// The slot is migrating.
     Moving,
-    /// The replica is too stale.
+    /// The replica is staler than the `max_staleness` of a local read allows.
     TooStale,
     /// The node's deadline has passed.
     Timeout,

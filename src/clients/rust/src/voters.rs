@@ -46,7 +46,7 @@ struct OperationError {
 }
 
 impl Client {
-    /// Returns the members of a group. Group 0 is the meta group.
+    /// Returns the members of a group. Group 0 is the meta group, which stores the cluster metadata.
     ///
     /// # Errors
     /// As for [`Self::get`], and [`ProblemType::UnknownGroup`].
@@ -54,8 +54,9 @@ impl Client {
         self.call_json(&ApiRequest::new(Method::GET, voters_path(group)).hedged()).await
     }
 
-    /// Makes a node a voter of a group, and waits until it is one. Requires the `admin` permission. The call
-    /// is never hedged, and has [a timeout of its own](crate::ClientOptions::membership_timeout).
+    /// Makes a node a voter of a group, and waits until it is one. Requires the `admin` permission. The
+    /// request is never sent to a second node while the first is silent, and the call has [a timeout of its
+    /// own](crate::ClientOptions::membership_timeout).
     ///
     /// # Errors
     /// If the cluster refuses the change, the change fails, or the timeout elapses. If the
@@ -75,6 +76,8 @@ impl Client {
 
     async fn change_voters(&self, request: &ApiRequest) -> Result<(), ClientError> {
         let deadline = after(self.membership_timeout);
+
+        // The node gets four fifths of the time, so that it can report a failure before the deadline.
         let response = self.call_unhedged(request, self.membership_timeout / 5 * 4, deadline).await?;
         let mut operation: ClusterOperation = response.parse().map_err(ClientError::with_unknown_outcome)?;
 

@@ -145,7 +145,10 @@ struct ReceivedChange {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct ReceivedProgress {
+    /// All changes up to this time have been sent. It is in ms after the arrival of the request, and may be
+    /// negative.
     at_ms: Option<i64>,
+    /// How long ago that time was when the node sent the event.
     age_ms: u64,
 }
 
@@ -159,7 +162,8 @@ pub struct ChangeStream {
     /// The earliest time for the next connection, in case nodes end their streams at once.
     reconnect_at: Instant,
     last_event_id: Option<String>,
-    /// All changes up to this boot clock time, in ns, have been received.
+    /// All changes up to this time have been received, in ns on the boot clock (a monotonic clock that also
+    /// runs during suspend).
     caught_up_ns: Option<u64>,
     /// The next event, if its large value must still be read. The cursor is before it.
     unfetched: Option<RawEvent>,
@@ -176,6 +180,7 @@ struct EventConnection {
     /// The length of the prefix of `received` that contains no event terminator. A long event arrives in many
     /// chunks.
     searched: usize,
+    /// When the request was sent, in ns on the boot clock.
     sent_ns: u64,
     /// When the node may end the stream because its lifetime is over.
     ends_at: Instant,
@@ -305,6 +310,8 @@ impl ChangeStream {
             if let Some(response) = response {
                 let current = response.parse::<ReceivedChange>()?.version;
                 if current == version {
+                    // Use the entry's JSON object as the event's data, with the event's time as a further
+                    // field.
                     let entry = String::from_utf8_lossy(&response.body);
                     let fields = entry.trim_end().strip_suffix('}').unwrap_or_default();
                     event.data = format!("{fields},\"time_ms\":{time_ms}}}");
@@ -324,6 +331,8 @@ impl ChangeStream {
         Ok(())
     }
 
+    /// Moves the cursor past an event. A progress event also updates the staleness, and closes the
+    /// connection to a node that keeps lagging.
     fn advance(&mut self, event: &RawEvent) {
         self.last_event_id = Some(event.id.clone());
         if event.name != "progress" {
@@ -375,7 +384,8 @@ impl ChangeStream {
         }
     }
 
-    /// Closes the connection, and avoids its endpoint unless the stream has reached its planned end.
+    /// Closes the connection. Unless the stream has reached its planned end, the endpoint is *avoided*: for
+    /// a few seconds it is the client's last choice.
     fn abandon_connection(&mut self) {
         if let Some(connection) = self.connection.take()
             && Instant::now() < connection.ends_at
@@ -431,9 +441,11 @@ impl ChangeStream {
     }
 }
 
-/// Reads an entry, and retries for as long as the cluster is unavailable.
+/// Reads an entry, and retries for as long as the cluster is unavailable. After `FETCH_FAILURES_MAX` lost
+/// responses, the next error is final.
 async fn read_large_entry(client: &Client, key: &[u8]) -> Result<ApiResponse, ClientError> {
-    // A node needs time to encode a large value, which a hedged read would mistake for silence.
+    // A node needs time to encode a large value, so this read is not hedged (repeated at another node after
+    // a short silence).
     let request = ApiRequest::for_key(Method::GET, &client.namespace, key, "").timeout(FETCH_TIMEOUT);
     let mut failures = 0;
     loop {

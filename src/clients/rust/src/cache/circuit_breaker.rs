@@ -1,6 +1,6 @@
 //! A circuit breaker (Nygard, "Release It!") for a `Cache` that *fails open*, which means that it loads
-//! from the origin if the cluster is unavailable. While the breaker is open, calls do so at once instead of
-//! waiting for their requests to fail.
+//! from the origin (the application's own data source) if the cluster is unavailable. While the breaker is
+//! open, calls do so at once instead of waiting for their requests to fail.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +23,7 @@ pub(super) struct CircuitBreaker {
 }
 
 impl CircuitBreaker {
+    /// Counts a result. Only unavailability is a failure: any other error shows that the cluster responds.
     pub(super) fn record<T>(&self, result: &Result<T, ClientError>) {
         let mut failures = self.failures.lock();
         *failures = if result.as_ref().is_err_and(ClientError::is_unavailable) {

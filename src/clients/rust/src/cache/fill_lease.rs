@@ -1,4 +1,5 @@
-//! The client's side of a *fill lease*: the exclusive right to load one missing key from the origin.
+//! The client's side of a *fill lease*: the exclusive right to load one missing key from the origin, which
+//! is the application's own data source. A *fill token* identifies the lease.
 //!
 //! A read that misses acquires the lease (`look_up`). A background task renews it during the load. It ends
 //! when the loaded value is stored (a *fill*), or when it is released. The other callers in this process
@@ -30,11 +31,12 @@ const FILL_SILENCE_MAX: Duration = Duration::from_secs(2);
 pub(super) enum Lookup {
     /// The cached value, or `None` if the key is known to be absent at the origin.
     Found(Option<Cached>),
-    /// The caller must load the key. There is a cached value if this is a refresh.
+    /// The caller must load the key. There is a cached value if this is a refresh, that is, a load shortly
+    /// before the value expires.
     Granted(FillLease, Option<EntryValue>),
     /// The key is missing, and another caller is loading it.
     Busy,
-    /// The caller must load the key without the cache.
+    /// The caller must load the key without the cache, because the circuit breaker is open.
     Bypassed,
 }
 
@@ -45,13 +47,16 @@ pub(super) struct Cached {
     pub(super) version: Option<u64>,
 }
 
-/// The timing of a lookup. `lease`, `load_max` and `refresh` are the options of [`super::Cache`] with those
-/// names. `wait` is how long the server waits for another caller's load.
+/// The timing of a lookup.
 #[derive(Clone, Copy)]
 pub(super) struct Times {
+    /// The TTL of the lease.
     pub(super) lease: Duration,
+    /// For how long the lease is renewed at most.
     pub(super) load_max: Duration,
+    /// A value whose remaining TTL is at most this is due for a refresh. Zero disables refreshes.
     pub(super) refresh: Duration,
+    /// How long the server waits for another caller's load.
     pub(super) wait: Duration,
 }
 
@@ -93,6 +98,8 @@ pub(super) async fn look_up(
         let query = format!("?fill={}ms&refresh={}ms", millis(times.lease), millis(times.refresh));
         let request = ApiRequest::for_key(Method::GET, &client.namespace, key.as_bytes(), &query);
         let mut request = request.waiting(times.wait).timeout(time_left().min(FILL_SILENCE_MAX));
+
+        // A single attempt, at that node. Half of the timeout leaves time to start again at another node.
         request.delivery = Delivery::Pinned { endpoint, node_timeout: client.timeout / 2 };
         let error = match request_lease(client, flights, key, times, &request).await {
             Err(error) if error.is_temporary() => error,
@@ -143,9 +150,11 @@ async fn request_lease(
 pub(super) struct FillLease {
     grant: Arc<Grant>,
     renewal: AbortHandle,
+    /// Whether the lease needs no release when it is dropped.
     has_ended: bool,
 }
 
+/// What a `FillLease` shares with its background tasks.
 struct Grant {
     client: Client,
     flights: Arc<Flights>,
@@ -180,6 +189,9 @@ impl FillLease {
     async fn store(mut self, body: &str, value: Option<Bytes>) -> Result<(), ClientError> {
         let flight = self.grant.take_flight();
         let stored = self.grant.client.call(&self.grant.request(Method::PUT).json(&body)).await;
+
+        // A version mismatch means that the lease is gone, for example because the key was invalidated, or
+        // because another attempt of this request has stored the value.
         self.has_ended = stored.as_ref().err().is_none_or(ClientError::is_version_mismatch);
         match (stored, flight) {
             (Ok(_), Some(flight)) => flight.end(FlightResult::Filled(value)),
@@ -201,6 +213,8 @@ impl FillLease {
 impl Drop for FillLease {
     fn drop(&mut self) {
         self.renewal.abort();
+
+        // Dropping the flight without a result makes the waiting callers read the key again.
         self.grant.take_flight();
         if !self.has_ended
             && let Ok(runtime) = Handle::try_current()

@@ -1,8 +1,9 @@
 //! Request coalescing: the callers of one process that wait for the same missing key share a *flight*, so
 //! that only one of them sends requests.
 //!
-//! That caller either loads the key from the origin, or is a *watcher*, which waits at the server for
-//! another process's load. The other callers are *joiners*, and wait for the flight's result.
+//! That caller either loads the key from the origin (the application's own data source), or is a *watcher*,
+//! which waits at the server for another process's load. The other callers are *joiners*, and wait for the
+//! flight's result. The cluster grants the right to load a key as a lease, which a *fill token* identifies.
 //!
 //! A caller may join after an invalidation that has made the running load outdated. A joiner may therefore
 //! use the result only if the cluster accepted a fill (the write of the loaded value) that was sent after

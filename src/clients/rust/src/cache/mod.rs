@@ -1,5 +1,5 @@
-//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin and
-//! the others wait.
+//! Cache-aside with stampede protection: of all callers that miss a key, one loads it from the origin (the
+//! application's own data source) and the others wait.
 //!
 //! The cluster selects that caller by granting it a *fill lease*, the exclusive right to load the key.
 //! Within this process, the waiting callers share a *flight*, so that they need no requests of their own.
@@ -249,9 +249,17 @@ impl<S> Cache<S> {
     {
         let mut unread: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
         let mut found = BTreeMap::new();
+
+        // The keys that other callers are loading.
         let mut busy = BTreeSet::new();
+
+        // The key that the last iteration has waited for, with the result of that wait.
         let mut awaited = None;
+
+        // The end of all waits. It is set when the first wait begins.
         let mut until = None;
+
+        // The keys whose cached values this call has tried to delete, which it does only once for each.
         let mut discarded = BTreeSet::new();
 
         loop {
@@ -369,6 +377,8 @@ impl<S> Cache<S> {
         let mut loaded = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
+                // If every load was the refresh of a cached value, return those values instead of the
+                // error.
                 let cached: Option<_> =
                     loads.iter().map(|load| Some((load.key.clone(), load.cached.clone()?))).collect();
                 let message =
@@ -404,7 +414,9 @@ impl<S> Cache<S> {
         lease.fill(value, &if let Some(ttl) = ttl { put.expires_in(*ttl) } else { put }).await
     }
 
-    /// Waits for another caller's load of a key. The result is never [`Lookup::Busy`].
+    /// Waits for another caller's load of a key. The result is never [`Lookup::Busy`]. The first caller in
+    /// this process (the watcher) waits at the server, and the later ones (the joiners) wait for its
+    /// flight.
     async fn await_load<E>(
         &self,
         key: &str,

@@ -19,7 +19,8 @@ pub(crate) enum Expect {
     Body,
     /// The body as a stream.
     Stream,
-    /// The cluster time. A response that has it counts as a success, whatever its status.
+    /// The cluster time, which is the cluster's replicated clock, from a header. A response that has it
+    /// counts as a success, whatever its status, unless it comes from another cluster.
     ClusterTime,
 }
 
@@ -32,8 +33,8 @@ pub(super) struct Received {
     pub(super) stream: Option<ResponseBody>,
 }
 
-/// Sends a request and reads its response, at most until `limit`. Sets `last_activity` whenever a part of the
-/// response arrives.
+/// Sends a request and reads its response, at most until `limit`. Sets `last_activity` whenever a part of
+/// the response arrives, so that the call does not take a slow download for a silent node.
 pub(super) async fn exchange(
     peers: &dyn PeerClient,
     request: Request<Bytes>,

@@ -4,8 +4,8 @@
 //! A *call* is one operation of the application, and an *attempt* is one HTTP request for it. A *retry*
 //! follows a failed attempt. A *hedge* is sent while earlier attempts are still in flight, because they
 //! have been silent for the hedge delay. The client's hedge budget limits how many are sent. An attempt
-//! *settles* the call if its response is the final result: a success, a miss, or the stored result of an
-//! idempotent write.
+//! *settles* the call if its response is the final result: a success, a miss, or a *stored* result, which
+//! the cluster has recorded under a write's idempotency key and returns to every attempt.
 //!
 //! The request's `Delivery` selects the behaviour: `Hedged` does all of this, `OnePass` tries each endpoint
 //! at most once, and `Pinned` makes a single attempt at one endpoint.
@@ -32,6 +32,7 @@ use crate::{
     ResponseBody, after, headers, millis,
 };
 
+/// The most attempts of one call that are in flight at once.
 const IN_FLIGHT_MAX: usize = 8;
 /// How often a call that is due for a hedge checks the hedge budget again while that is exhausted.
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,6 +52,7 @@ pub(crate) struct Call<'a> {
     timeout: Duration,
     deadline: Instant,
     identity: Option<Identity>,
+    /// Whether `restart_if_sent_expired` has started the call again.
     has_restarted: bool,
 
     /// The attempts in flight, oldest first.
@@ -63,6 +65,7 @@ pub(crate) struct Call<'a> {
     /// No attempt may start before this time.
     not_before: Instant,
     backoff: Backoff,
+    /// The number of hedges that this call has sent.
     hedges: usize,
     /// The kind of the attempt that has settled the call while an earlier one was still silent.
     overtaken_by: Option<Kind>,
@@ -73,10 +76,12 @@ pub(crate) struct Call<'a> {
     has_unknown_attempt: bool,
 }
 
-/// The idempotency key of a write, and the cluster time until which it is valid. All attempts send both as
-/// headers, so the cluster applies the write at most once.
+/// The idempotency key of a write, and the cluster time (the cluster's replicated clock) until which it is
+/// valid. All attempts send both as headers, so the cluster applies the write at most once. It refuses an
+/// attempt that arrives after that time, so it can then forget the key.
 struct Identity {
     key: u128,
+    /// `None` if the client has no estimate of the cluster time.
     valid_until_ms: Option<u64>,
 }
 
@@ -93,7 +98,8 @@ enum Kind {
     /// It is the first attempt, or follows a failure.
     Regular,
     Hedge,
-    /// It is a hedge that the budget did not cover.
+    /// It is a hedge that the budget did not cover. A call may send those, at a low rate, once half of its
+    /// timeout has passed.
     Overdraft,
 }
 
@@ -110,6 +116,7 @@ enum Next {
 
 struct History {
     attempts: usize,
+    /// The end of the wait that this endpoint has demanded in a 503 response.
     not_before: Instant,
     /// Whether another attempt at this endpoint would be pointless.
     is_excluded: bool,
@@ -205,6 +212,8 @@ impl<'a> Call<'a> {
         if self.request.delivery == Delivery::Hedged
             && let Some(retry_at) = problem.retry_after().map(after)
         {
+            // The wait of a 503 concerns only the endpoint that sent it. Any other wait applies to all
+            // endpoints.
             let not_before = match self.tried.get_mut(problem.endpoint.as_str()) {
                 Some(history) if problem.status == 503 => &mut history.not_before,
                 _ => &mut self.not_before,
@@ -280,6 +289,8 @@ impl<'a> Call<'a> {
         endpoints
     }
 
+    /// Returns the best endpoint for the next attempt. An endpoint is *avoided* for a few seconds after it
+    /// has failed or been silent in any call.
     fn choose(&self, candidates: &[Endpoint], now: Instant) -> Option<Endpoint> {
         let rank = |endpoint: &&Endpoint| {
             let history = self.tried.get(&endpoint.url);
@@ -321,6 +332,8 @@ impl<'a> Call<'a> {
         self.add_headers(request.headers_mut(), &endpoint);
 
         if self.in_flight.len() == IN_FLIGHT_MAX {
+            // At the limit, cancel the oldest hedge, or else the second attempt. The cancelled one may still
+            // be applied.
             let oldest_hedge = self.in_flight.iter().position(|attempt| attempt.kind != Kind::Regular);
             self.in_flight.remove(oldest_hedge.unwrap_or(1));
             self.has_unknown_attempt = true;
@@ -340,6 +353,7 @@ impl<'a> Call<'a> {
     /// Returns the time that the node has for an attempt, and when the client abandons that attempt.
     fn time_limits(&self, now: Instant, endpoints_left: usize) -> (Duration, Option<Instant>) {
         match self.request.delivery {
+            // Four fifths, so that a node which cannot serve the first attempt says so before the deadline.
             Delivery::Hedged => (self.timeout / 5 * 4, None),
             Delivery::Pinned { node_timeout, .. } => (node_timeout, Some(self.deadline)),
             Delivery::OnePass => {
@@ -354,6 +368,7 @@ impl<'a> Call<'a> {
     }
 
     fn add_headers(&self, sent: &mut HeaderMap, endpoint: &Endpoint) {
+        // A probe for the cluster time needs no token.
         if let Some(token) = &self.client.token
             && self.expect != Expect::ClusterTime
         {
@@ -402,6 +417,9 @@ impl<'a> Call<'a> {
         }
 
         let mut problem = ProblemDetails::parse(status.as_u16(), &body).with_response(&url, &headers);
+
+        // A request to a discovered address names the expected cluster, and a node of another cluster
+        // refuses it with 421 (Misdirected Request).
         let is_foreign = endpoint.cluster_id.is_some() && status == 421;
         if self.expect == Expect::ClusterTime && cluster_time_ms.is_some() && !is_foreign {
             if problem.status >= 500 {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Client, ClientOptions, PeerClient, PeerError, ResponseBody, headers};
 
-/// The cluster time at which every test starts.
+/// The cluster time (the cluster's replicated clock) at which every test starts.
 pub(super) const START_MS: u64 = 1_000_000;
 
 /// A request that a node has received.
@@ -24,12 +24,13 @@ pub(super) struct Sent {
     pub(super) host: String,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
+    /// The virtual time since the start of the test.
     pub(super) at_ms: u64,
-    /// How many requests, other than probes, came before this one.
+    /// How many requests, other than probes (requests for `/readyz`), came before this one.
     pub(super) number: usize,
 }
 
-/// What a node does with a request.
+/// What a node does with a request. The delay of `After` is in ms.
 #[derive(Debug, Clone)]
 pub(super) enum Reply {
     Respond { status: u16, headers: Vec<(&'static str, String)>, body: String, stays_open: bool },

@@ -22,6 +22,7 @@ pub(crate) struct HedgeBudget(Mutex<Account>);
 #[derive(Debug, Default)]
 struct Account {
     debt: usize,
+    /// The number of calls in progress.
     calls: usize,
     /// The highest value of `calls` since the debt was last zero.
     calls_peak: usize,
@@ -45,6 +46,8 @@ impl HedgeBudget {
     pub(super) fn end_call(&self) {
         let mut account = self.0.lock();
         account.calls -= 1;
+
+        // This only updates `calls_peak`.
         account.repay(0);
     }
 
@@ -69,10 +72,13 @@ impl HedgeBudget {
         is_allowed
     }
 
+    /// Takes back the cost of a call's hedges. It is called if a hedge has succeeded while an earlier
+    /// attempt was still silent, which shows that one node is slow, and not the cluster.
     pub(super) fn refund(&self, hedges: usize) {
         self.0.lock().repay(hedges * HEDGE_COST);
     }
 
+    /// Cancels the whole debt. It is called instead of `refund` if that hedge had overdrawn the budget.
     pub(super) fn clear(&self) {
         self.0.lock().repay(usize::MAX);
     }

@@ -26,8 +26,8 @@ pub(crate) use self::hedge_budget::HedgeBudget;
 use crate::request::Delivery;
 use crate::{ApiRequest, ApiResponse, Client, ClientError, Outcome, ResponseBody, after};
 
-/// The longest timeout of a write with an idempotency key. Such a write states how long it is valid, and
-/// the cluster refuses more than ten minutes.
+/// The longest timeout of a write with an idempotency key. Such a write states until when the cluster may
+/// execute it, and the cluster refuses a time that is more than ten minutes ahead.
 const WRITE_TIMEOUT_MAX: Duration = Duration::from_secs(9 * 60);
 
 impl Client {
@@ -64,8 +64,9 @@ impl Client {
         Ok(self.begin(request, Expect::Body).await?.next_json().await?.0)
     }
 
-    /// Prepares a call. A write with an idempotency key states its validity in cluster time, so if the
-    /// client has no estimate of that time yet, this first requests it with a probe of `/readyz`.
+    /// Prepares a call. A write with an idempotency key states until when it may be executed, in cluster
+    /// time (the cluster's replicated clock). If the client has no estimate of that time yet, this first
+    /// requests it with a probe of `/readyz`.
     pub(crate) async fn begin<'a>(
         &'a self,
         request: &'a ApiRequest,
@@ -80,9 +81,10 @@ impl Client {
         if request.has_idempotency_key && self.shared.clock.time_ms_at(deadline).is_none() {
             match self.probe(request, request.delivery.clone(), deadline).await {
                 Ok(_) => {}
-                // Send the write although the probe was refused, because the refusal of the write is more
-                // specific, such as that the cluster has not been bootstrapped. If the write succeeds
-                // instead, its idempotency record has the default TTL.
+                // A request that tries each endpoint once (`OnePass`) is sent although the probe was
+                // refused, because the refusal of the write is more specific, such as that the cluster has
+                // not been bootstrapped. If the write succeeds instead, its idempotency record has the
+                // default TTL.
                 Err(ClientError::Rejected(_)) if request.delivery == Delivery::OnePass => {}
                 Err(error) => return Err(error),
             }

@@ -1,7 +1,7 @@
-//! The mirror's backlog, which transfers keys one by one instead of in batches. It takes:
-//! - large values;
-//! - the keys of a rejected batch;
-//! - keys that changed while an earlier state was on its way to a destination that needs them in order.
+//! The mirror's backlog, which transfers keys one by one instead of in batches. A transfer sends a key's
+//! *state*: its current value, or the fact that it is gone. The backlog takes large values, the keys of a
+//! rejected batch, and keys that changed while an earlier state was on its way to a destination that needs
+//! them in order.
 //!
 //! The backlog is a set, so a key that changes many times during its transfer is sent only once more. The
 //! mirror's cursor in the change feed is saved only when all keys that changed before it have been sent.
@@ -19,6 +19,7 @@ use super::{
     Deletion, KeyBatch, Mirror, MirrorDestination, MirrorError, MirrorErrorScope, RETRY_PAUSE, StateParts,
 };
 
+/// The shortest time between two saves of the cursor.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFERS_IN_FLIGHT: usize = 4;
 /// How often a transfer is started before the key counts as failed.
@@ -71,6 +72,7 @@ impl<D: MirrorDestination> Mirror<D> {
                 }
             }
 
+            // Pause for as long as the pass took, so that further changes of a key are coalesced.
             if has_keys {
                 sleep(started.elapsed().min(PASS_PAUSE_MAX)).await;
             }
@@ -120,6 +122,8 @@ impl<D: MirrorDestination> Mirror<D> {
 
     /// Relays the parts of one key's state. After an error, the transfer cannot be resumed.
     async fn transfer(&self, key: &Bytes, deleted: Deletion) -> Result<(), D::Error> {
+        // A destination that cannot recognise an outdated state needs the states in order, so wait until no
+        // other transfer has the key.
         let _claim = if D::RESOLVES_CONFLICTS { None } else { Some(self.claims.claim(key).await) };
         let request = self.states_request(&KeyBatch::from([(key.clone(), deleted)]), "parts=true");
         let requested_ms = clock::wall_ms();

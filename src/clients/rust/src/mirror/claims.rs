@@ -1,8 +1,9 @@
-//! Keeps the states of each key in order, for a destination that cannot recognise an outdated state.
+//! Keeps the states of each key in order, for a mirror whose destination cannot recognise an outdated
+//! state. A *state* is the key's value, or the fact that it is gone.
 //!
-//! The full copy, the changes and the backlog run concurrently. Each claims a key before it reads the key
-//! from the source, and releases it after the destination has applied that state. So an older state never
-//! overwrites a newer one.
+//! The mirror's full copy, its batches of changes and its backlog (the keys that are sent one by one) run
+//! concurrently. Each claims a key before it reads the key from the source, and releases it after the
+//! destination has applied that state. So an older state never overwrites a newer one.
 
 use std::collections::BTreeMap;
 

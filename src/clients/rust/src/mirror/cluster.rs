@@ -1,5 +1,6 @@
-//! Another cluster as the destination of a mirror. It resolves conflicts itself, and stores the mirror's
-//! cursor.
+//! Another cluster as the destination of a mirror. It receives the *states* of keys (the value, or the fact
+//! that the key is gone), and resolves conflicts itself: the last write wins. It also stores the mirror's
+//! cursor, the position in the source's change feed from which a restarted mirror resumes.
 
 use bytes::Bytes;
 use hyper::Method;
@@ -63,6 +64,7 @@ impl MirrorDestination for ClusterDestination {
     }
 
     async fn save_cursor(&self, cursor: String) {
+        // If this fails, a restarted mirror only repeats some work.
         let _ = self.cursors.put(&self.cursor_key, cursor).await;
     }
 

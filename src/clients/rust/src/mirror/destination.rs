@@ -79,6 +79,8 @@ impl MirrorError for ClientError {
     fn scope(&self) -> MirrorErrorScope {
         match self {
             _ if self.is_temporary() => MirrorErrorScope::Temporary,
+            // These statuses can be caused by one key: it is invalid, too large, or does not fit into the
+            // destination.
             Self::Rejected(problem) if matches!(problem.status, 400 | 413 | 422 | 500 | 507) => {
                 MirrorErrorScope::Key
             }

@@ -24,7 +24,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct RefreshSchedule {
     last_start: Option<Instant>,
-    /// Whether an endpoint has been avoided since `last_start`.
+    /// Whether an endpoint has failed or been silent since `last_start`.
     has_failure: bool,
 }
 
@@ -59,6 +59,8 @@ impl Client {
 
     async fn refresh_topology(&self) {
         let endpoints = &self.shared.endpoints;
+
+        // If any configured address uses TLS, discovered ones without it are ignored, to protect the token.
         let needs_tls = endpoints.given.iter().any(|url| url.starts_with("https:"));
         let topology = match self.call_json(&ApiRequest::new(Method::GET, "/v1/topology").hedged()).await {
             Ok(received) => Topology::new(received, needs_tls),

@@ -33,6 +33,7 @@ pub(crate) struct Endpoint {
 /// What the clones of a client know about the nodes.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
+    /// The configured addresses, in order of preference.
     given: Vec<Arc<str>>,
     state: Mutex<State>,
     /// Locked during a refresh of the topology.

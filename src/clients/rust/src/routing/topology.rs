@@ -55,7 +55,8 @@ pub(super) struct Topology {
 }
 
 impl Topology {
-    /// Returns `None` if the cluster's id cannot be sent in a header.
+    /// Leaves out the addresses that are invalid or, with `needs_tls`, do not use `https`. Returns `None`
+    /// if the cluster's id cannot be sent in a header.
     pub(super) fn new(received: ReceivedTopology, needs_tls: bool) -> Option<Self> {
         let ReceivedTopology { cluster_id, nodes: all_nodes, groups, mut slots } = received;
         slots.sort_by_key(|range| range.first);
