@@ -1,4 +1,5 @@
 // Actions on nodes, groups, leaders and snapshots. Each shows its plan, requires confirmation, then shows progress.
+// Group 0 is the meta group, which stores the cluster metadata and has no slots.
 
 import { sendJson } from './api.js';
 import { confirm } from './confirm.js';
@@ -26,6 +27,9 @@ function otherNodes({ voters }) {
 
 const PLACED_MANUALLY = 'The group is then placed manually: automatic rebalancing only replaces its dead or drained voters.';
 
+// A group action has a `label`, the confirm `button`'s text, its `plan` and the request to `send`. `choose`
+// lists the nodes to pick from, `isFor` says whether the action applies, and `none` is shown if it is
+// impossible.
 const ADD_VOTER = {
   label: 'Add voter…', button: (node) => `Add node ${node}`, choose: otherNodes, none: 'Every node is a voter already.',
   plan: (group, node) => [
@@ -138,6 +142,7 @@ export function addGroups() {
     title: 'Add groups', node: number, label: 'Number of groups',
     plan: () => [
       'More groups let more nodes lead, and share the work of writes.',
+      // The meta group gets no slots, hence the -1.
       `Slots are redistributed evenly across all groups: ${count(Math.floor(SLOTS / (state.cluster.groups.length - 1 + selected())))} each.`,
       'Clients are served throughout.',
     ],

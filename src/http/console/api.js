@@ -3,6 +3,7 @@
 
 import { authorization, tokenGeneration } from './token.js';
 
+// Callers give the server less time (`timeout=6s`), so that its own error arrives first.
 const TIMEOUT_MS = 8000;
 const WRITES = ['PUT', 'POST', 'PATCH', 'DELETE'];
 // The server accepts the path of the empty key only with a header that confirms the key.
@@ -15,6 +16,7 @@ const EMPTY_KEY_PATH = /^\/v1\/(kv|raw)\/[^/?]+\/(\?|$)/;
 export class Problem extends Error {
   constructor(status, body) {
     super(body.title);
+    // `outcome` says whether a failed write took effect: `not_applied`, or `unknown` if it may have.
     Object.assign(this, { status, title: body.title, detail: body.detail ?? '', outcome: body.outcome ?? null });
     this.name = String(body.type ?? '').split('/').at(-1);
     this.requestId = body.request_id ?? '';

@@ -34,7 +34,8 @@ function startAnnouncer() {
   });
 }
 
-// Prompts once per rejected token. After dismissing the prompt, the user can reopen it from the header.
+// Prompts once per rejected token. After dismissing the prompt, the user can reopen it from the header. A
+// generation is a counter that increases whenever the token changes.
 function startToken() {
   byId('token').addEventListener('click', () => promptForToken());
   let rejectedGeneration = null;
@@ -55,6 +56,7 @@ startOverview();
 startSlots();
 startOperations();
 startCommandLine();
+// Each handler is called when its view is opened, with the rest of the URL fragment, such as a group's ID.
 const viewHandlers = {
   groups: startGroups(), namespaces: startNamespaces(), keys: startKeys(),
   'hot-keys': startHotKeys(), 'slow-log': startSlowLog(), tokens: startTokens(), backups: startBackups(),

@@ -15,8 +15,10 @@ const DEFAULTS = { location: '', every_ms: HOUR_MS, full_every_ms: DAY_MS, keep_
 const DURATIONS = [['every_ms', 'Backup every'], ['full_every_ms', 'Full backup every'], ['keep_ms', 'Keep for']];
 const STATES = { ok: '✓ Backups are up to date', pending: '… Waiting for the first backup', failing: '▲ Backups are failing', overdue: '▲ A backup is overdue', misdated: '▲ A clock is wrong' };
 
+// `misdated` means that the last backup's time is in the future, so a clock is or was wrong.
 const isBad = (status) => ['failing', 'overdue', 'misdated'].includes(status?.state);
 const summary = (status) => `${STATES[status.state]}: ${status.detail}`;
+// The largest unit of which `ms` is a whole multiple.
 const unitOf = (ms) => UNITS.find(([size]) => ms % size === 0);
 
 function duration(ms) {

@@ -14,6 +14,8 @@ function otherConsoles() {
   return el('div', {}, el('p', {}, 'The other nodes serve this page too:'), el('ul', { class: 'links' }, ...links));
 }
 
+// For a problem with status 0, which means that no response arrived. `state.since` is when polls began to
+// fail.
 function unreachableContent() {
   const as = state.cluster ? ` Showing data as of ${format.clock(state.since)}.` : '';
   return [

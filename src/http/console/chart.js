@@ -14,6 +14,7 @@ const GAP_MS = 25_000;
 export function roundUp(value) {
   if (value <= 0) return 1;
   const power = 10 ** Math.floor(Math.log10(value));
+  // The factor keeps a floating-point error just above a round number from selecting the next one.
   return [1, 2, 5, 10].map((step) => step * power).find((step) => step >= value * 0.9999);
 }
 

@@ -1,5 +1,7 @@
 // The paged editor for hashes, lists, sets, sorted sets and streams. It holds one page at a time. Elements are kept as
 // bytes, and an edit sends back the bytes that were read, never the text that displays them.
+// A `type` is an entry of `TYPES`, whose `unit` names an element in the singular and the plural. A cell is
+// a string (index, ID or score), bytes, or the field-value pairs of a stream entry.
 
 import { TYPES } from './collection_types.js';
 import { attempt, buttons, form, open } from './dialog.js';
@@ -111,6 +113,8 @@ export function collectionEditor(entry, changed) {
   /** The position of each page up to the current one. Scan cursors cannot be computed backwards. */
   let positions = [type.first];
   let [next, pattern, latestRequest] = [null, '*', 0];
+  // What the dialogs need: `write` sends a conditional write to this key, and `done` reloads the page of
+  // elements.
   const target = { write: (change) => executeIf(entry.db, key, change), done: () => {
     show(positions);
     changed();

@@ -1,8 +1,10 @@
 // How each type of collection is paged and edited. No command here reads a whole collection.
 //
-// `page(key, position)` is the command for a page, and `parse(result, position)` returns its `rows` and the `next`
-// position, or null. A row has one cell for each of `columns`. `add`, `edit` and `remove` return conditional writes for
-// `executeIf`, so that they fail if another client has changed the element. Only the last column can be edited.
+// `page(key, position)` is the command for a page, and `parse(result, position)` returns its `rows` and the
+// `next` position, or null. A row has one cell for each of `columns`. `add`, `edit` and `remove` return
+// writes for `executeIf`, which inserts the key. They are conditional, so that they fail if another client
+// has changed the element, except for appends and for the removal of a stream entry. Only the last column
+// can be edited.
 
 import { replyBytes } from './redis.js';
 
@@ -34,6 +36,9 @@ function removeAt([index, value]) {
   return unchanged(['LINDEX', index], value, ['LSET', index, marker], ['LREM', 1, marker]);
 }
 
+// `unit` names an element in the singular and the plural, `inputs` labels the inputs of `add`, and `first`
+// is the position of the first page. A type can either be filtered by a pattern (`canMatch`), or has an
+// input for the position, labelled `start`. With `hasManyFields`, the inputs can be repeated.
 export const TYPES = {
   hash: {
     label: 'Hash', unit: ['field', 'fields'], columns: ['Field', 'Value'], inputs: ['Field', 'Value'], first: '0',

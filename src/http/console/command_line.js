@@ -33,6 +33,7 @@ async function run(line, namespace) {
   const selected = namespace.value;
   if (SESSION_COMMAND.test(`${name} ${argument}`)) throw new Error('This command needs a connection of its own. Use redis-cli, or EVAL for a transaction.');
   if (/^FLUSH(DB|ALL)$/.test(name) && !await confirmFlush(name, selected)) return '(cancelled)';
+  // `SELECT` is only tested here, with no command after it. Later commands select the namespace again.
   const reply = name === 'SELECT' ? await readAll(argument, []).then(() => 'OK') : await execute(await database(selected), command);
   if (name === 'SELECT') namespace.value = argument;
   return name === 'INFO' && typeof reply === 'string' ? reply.replaceAll('\r', '').trim() : formatReply(reply);
@@ -45,6 +46,7 @@ export function startCommandLine() {
   const input = el('input', { ...attributes, class: 'code', placeholder: 'HGETALL user:1' });
   const output = el('div', { class: 'terminal code', role: 'log', tabindex: '0', 'aria-label': 'Replies' });
   let history = [];
+  // `recalled` is the position in `history` that the arrow keys have reached.
   let [recalled, isBusy] = [0, false];
   const submit = async () => {
     const line = input.value.trim();

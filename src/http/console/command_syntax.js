@@ -17,6 +17,7 @@ function unescape(text) {
 
 /** Splits a line into arguments, as bytes. Double quotes allow escapes such as `\n` and `\xff`. Throws on bad quoting. */
 export function parseLine(line) {
+  // Matches one word: in double quotes (capture 1), in single quotes (2), or bare (3).
   const word = /\s*(?:"((?:[^"\\]|\\.)*)"|'((?:\\'|[^'])*)'|([^\s"']+))(?=\s|$)/suy;
   const [text, words] = [line.trim(), []];
   while (word.lastIndex < text.length) {
@@ -30,6 +31,7 @@ export function parseLine(line) {
 function scalar(reply) {
   if (reply === null) return '(nil)';
   if (Array.isArray(reply)) return '(empty array)';
+  // An integer too large for a JavaScript number arrives as an object with its digits in `rawJSON`.
   if (typeof reply === 'number' || reply.rawJSON) return `(integer) ${reply.rawJSON ?? reply}`;
   // JSON does not distinguish status replies from strings.
   return reply === 'OK' ? reply : `"${printable(replyBytes(reply), STRING_BYTES_MAX).replaceAll('"', '\\"')}"`;

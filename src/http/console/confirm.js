@@ -53,6 +53,7 @@ export function confirm({ title, plan, node = null, label = 'Node', button = nul
 async function execute(send, feedback, isOpen) {
   try {
     const response = await send();
+    // A response with a `state` is a long-running operation, which is polled until it ends.
     if (response.state) await showProgress(response, feedback, isOpen);
     else feedback.replaceChildren(el('p', { role: 'status', class: 'good' }, '✓ Done.'));
     return true;

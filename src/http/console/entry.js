@@ -1,5 +1,7 @@
-// Dialogs to create, view, edit and delete a key. Writes are conditional on the version that was read, so concurrent
-// updates are not overwritten. Strings use the raw API, so bytes round-trip exactly. Collections are in collection.js.
+// Dialogs to create, view, edit and delete a key. Writes to a string are conditional on the version that
+// was read, so concurrent updates are not overwritten. Strings use the raw API, so bytes round-trip
+// exactly. Collections are in collection.js. An entry has a `type` only if it is a collection. Its `tag` is
+// its ETag (the version), and its `tags` are the labels by which clients invalidate keys.
 
 import { call, Problem, readBytes } from './api.js';
 import { collectionEditor, elementInputs } from './collection.js';
@@ -13,10 +15,12 @@ import { expiryField, valueField } from './fields.js';
 import { database, execute, executeIf } from './redis.js';
 import { keyBytes, keyText, rawPath } from './value.js';
 
+// How often the countdown to a key's expiry is redrawn.
 const COUNT_EVERY_MS = 1000;
 
 async function read(path) {
   const { headers, body } = await call('GET', path, { read: readBytes });
+  // Only a collection has this header.
   if (headers.has('X-Quorate-Type')) throw new Error('The type of the key has just changed.');
   const ttl = /ttl=(\d+)/.exec(headers.get('Cache-Status') ?? '');
   return {

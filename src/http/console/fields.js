@@ -6,6 +6,7 @@ import { KINDS, kindOf, toBytes, toText } from './value.js';
 
 /** Largest value that can be edited in the page, in bytes. Larger values are shown truncated and read-only. */
 const EDIT_BYTES_MAX = 256 << 10;
+// How much of such a larger value is shown.
 const SHOWN_BYTES = 4096;
 const UNITS_MS = [['1000', 'seconds'], ['60000', 'minutes'], ['3600000', 'hours'], ['86400000', 'days']];
 
@@ -17,6 +18,7 @@ export function valueField(entry = { bytes: new Uint8Array(), mediaType: null },
   const tooLong = entry.bytes.length > EDIT_BYTES_MAX;
   const readOnly = tooLong || isFixed;
   const bytes = tooLong ? entry.bytes.subarray(0, SHOWN_BYTES) : entry.bytes;
+  // A kind is the format in which the bytes are shown: text, JSON, hex or base64.
   let kind = tooLong ? 'hex' : firstKind(entry.mediaType ?? KINDS.text.mediaType, bytes);
   const shownKind = kind;
   const text = el('textarea', { rows, spellcheck: 'false', autocomplete: 'off', readonly: readOnly, class: 'code' });

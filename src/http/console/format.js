@@ -40,6 +40,7 @@ export function left(ms) {
   if (ms === null || ms === undefined) return 'never';
   if (ms <= 0) return 'expired';
   for (const [unit, size] of DURATIONS) {
+    // A unit is used only from two of it on, so 90 minutes are not cut to "1 h".
     if (ms >= 2 * size) return `${Math.floor(ms / size)} ${unit}`;
   }
   return `${Math.ceil(ms / 1000)} s`;
@@ -67,5 +68,6 @@ export function list(items) {
 
 /** The name of a group, for use within a sentence. */
 export function groupName(id) {
+  // Group 0, the meta group, stores the cluster metadata.
   return id === 0 ? 'the meta group (0)' : `group ${id}`;
 }

@@ -8,6 +8,7 @@ import { listen, state } from './state.js';
 import { table, textView } from './table.js';
 import { transferCell } from './transfers.js';
 
+// The ID of the group whose details are shown, as a string from the URL, or null.
 let selected = null;
 
 function leaderCell() {
@@ -60,6 +61,7 @@ const COLUMNS = [
 const REPLICA_COLUMNS = [
   { title: 'Node', header: true, text: ({ node }) => String(node) },
   { title: 'Role', text: ({ node, group }) => role(node, group) },
+  // `transferCell` adds the progress of a transfer to a replica that is catching up.
   { title: 'Health', wrap: true, make: () => transferCell(replicaHealth) },
   { title: 'Match index', number: true, text: ({ matched }) => format.count(matched) },
   { title: 'Lag, entries', number: true, text: ({ lag }) => format.count(lag) },
@@ -86,6 +88,7 @@ const DETAILS = [
   ['Applied', ({ applied }) => format.count(applied)],
   ['Snapshot index', ({ snapshot }) => format.count(snapshot)],
   ['Log bytes', (group) => format.bytes(group.log_bytes)],
+  // The group's replicated clock, by which its keys expire.
   ['Group time', (group) => format.moment(group.time_ms)],
   ['Keys', ({ keys }) => format.count(keys)],
   ['Bytes', ({ bytes }) => format.bytes(bytes)],

@@ -45,6 +45,7 @@ function bigKeys() {
     button.disabled = true;
     feedback.replaceChildren(el('p', { role: 'status' }, 'Searching…'));
     try {
+      // The browser waits 5 s longer than the search, so that a partial result still arrives.
       big.update(await get(`/v1/cluster/big-keys?top=${TOP}&timeout=${SEARCH_S}s`, { timeoutMs: (SEARCH_S + 5) * 1000 }));
       feedback.replaceChildren();
     } catch (problem) {

@@ -17,6 +17,7 @@ const PREVIEW_BYTES = 80;
  */
 export async function describe(namespace, keys) {
   if (keys.length === 0) return [];
+  // A key has either `key` or, if it is not valid UTF-8, `key_b64`.
   const names = keys.map(({ key, key_b64: encoded }) => ({ key, key_b64: encoded }));
   const operations = names.map((name) => ({ op: 'get', ns: namespace, ...name }));
   const [db, { results }] = await Promise.all([database(namespace),

@@ -29,6 +29,7 @@ export function keyTree(choose) {
   const list = el('ul');
   const status = el('p', { class: 'hint' });
   const more = el('button', { type: 'button', hidden: true, onclick: () => step(scan) }, 'Count more keys');
+  // The current scan. Its `cursor` is set while there are more keys, and `chosen` is the selected prefix.
   let scan = null;
 
   function item(node) {
@@ -68,6 +69,7 @@ export function keyTree(choose) {
     } catch (problem) {
       text = `▲ ${problem.title}`;
     }
+    // A newer scan has begun meanwhile.
     if (own !== scan) return;
     setText(status, text);
     list.replaceChildren(...(own.root.count > 0 ? [item(own.root)] : []));

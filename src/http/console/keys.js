@@ -13,6 +13,7 @@ import { table, textView } from './table.js';
 import { keyId, keyText } from './value.js';
 
 const PAGE_KEYS = 50;
+// How often the countdowns to the keys' expiry are redrawn.
 const COUNT_EVERY_MS = 1000;
 /** Changes within this interval are batched into one request. */
 const SHOW_EVERY_MS = 200;
@@ -63,6 +64,7 @@ async function page(namespace, prefix, cursor) {
 class Browser {
   rows = [];
   cursor = null;
+  // The number of the newest page request, by which superseded responses are recognised.
   latestRequest = 0;
   busy = false;
   /** Ends the watch; null while there is none. */
@@ -98,6 +100,8 @@ class Browser {
 
   onEvent(name, data) {
     if (byId('view-keys').hidden) return this.unsubscribe();
+    // Neither event names the affected keys: `reset` means that changes were missed, and `invalidate`
+    // deletes by tag or prefix.
     if (name === 'reset' || name === 'invalidate') return this.begin(this.namespace, this.prefix);
     if (!['put', 'delete', 'expire', 'evict'].includes(name)) return;
     const id = keyId(data);
@@ -116,6 +120,7 @@ class Browser {
       for (const key of keys) stale.delete(keyId(key));
       // The page's regular polling reports problems with the node.
       const found = await describe(this.namespace, keys).catch(() => []);
+      // A page was requested meanwhile, so these keys are read again after it.
       if (latestRequest !== this.latestRequest) {
         for (const key of keys) stale.set(keyId(key), key);
         continue;

@@ -88,7 +88,8 @@ function edit(row, changed) {
     const all = numbers.map(({ setting, input }) => [setting, Number(input.value)]);
     const texts = { eviction: eviction.value, replication_mode: replication.value, key_events: events.value };
     const given = Object.entries(texts).filter(([, text]) => text !== '');
-    // The loader is configured with the CLI, so preserve it.
+    // The request replaces all settings. The loader, which fetches missing keys from an origin, has no
+    // field here because it is configured with the CLI, so preserve it.
     const loader = settings.loader ? [['loader', settings.loader]] : [];
     return Object.fromEntries([...given, ...all, ...loader]);
   };

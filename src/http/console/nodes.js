@@ -1,4 +1,5 @@
 // The node table: health and resource usage, and buttons to drain or remove them.
+// Draining moves all replicas and leaderships off a node.
 
 import { drainNode, removeNode } from './actions.js';
 import { el, setAttribute, setText } from './dom.js';
@@ -19,6 +20,8 @@ export function consoleOf(node) {
 
 function stateOf(node) {
   const problems = [node.disk_full && `disk: ${node.disk_full}`];
+  // `repairing` lists the groups whose replica here waits for a peer's snapshot, and `diverged` those whose
+  // replica stays closed because it has committed entries that the group has lost.
   if (node.repairing?.length) problems.push(`repairs ${format.list(node.repairing.map(format.groupName))}`);
   if (node.diverged?.length) problems.push(`diverged in ${format.list(node.diverged.map(format.groupName))}`);
   return [node.state === 'drained' && node.replicas > 0 ? 'draining' : node.state, ...problems.filter(Boolean)].join(', ');

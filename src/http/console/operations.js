@@ -8,6 +8,7 @@ import { table } from './table.js';
 import { transferCell } from './transfers.js';
 
 const MARKS = { running: '… running', done: '✓ done', failed: '▲ failed' };
+// The kinds of operation that migrate slots. Only these can be cancelled.
 const MOVES_SLOTS = ['move-slots', 'add-groups', 'merge-groups', 'remove-group'];
 
 function about({ group, node }) {
@@ -31,6 +32,7 @@ const COLUMNS = [
   { title: 'Operation', header: true, text: ({ kind }) => kind },
   { title: 'Target', text: about },
   { title: 'State', text: (operation) => MARKS[operation.state] ?? operation.state },
+  // `transferCell` adds the progress of a replica that is catching up.
   { title: 'Details', wrap: true, make: () => transferCell(({ detail, error }) => error?.detail ?? detail) },
   { title: 'Reason', wrap: true, text: ({ reason }) => reason ?? 'requested' },
   { title: 'Started', number: true, text: (operation) => format.moment(operation.started_ms) },

@@ -12,6 +12,7 @@ export const HEALTH = { available: ['✓ available', 'active'], degraded: ['◆ 
  */
 function health() {
   if (state.problem) {
+    // Status 0 means that no response arrived. `state.self` is this node's ID, once it is known.
     const problem = `▲ ${state.problem.status === 0 ? 'unreachable' : state.problem.title}`;
     return [state.self === null ? problem : `node ${state.self}: ${problem}`, 'down'];
   }

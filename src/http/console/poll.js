@@ -12,7 +12,9 @@ export class Poll {
   #everyMs;
   #timer = null;
   #inFlight = false;
+  // Whether the token was rejected, which stops polling until `now()` is called.
   #blocked = false;
+  // Whether `now()` was called during a request, so that another one follows at once.
   #again = false;
 
   /** `request()` performs one poll and throws a `Problem` on failure. */

@@ -14,6 +14,7 @@ export function outcomeText(problem) {
 
 function details(problem) {
   const wait = problem.retryAfterMs === null ? '' : `try again after ${problem.retryAfterMs} ms`;
+  // Status 0 means that the error has no HTTP status, for example because no response arrived.
   const status = problem.status === 0 ? '' : `status ${problem.status}`;
   return [problem.name, status, wait, problem.requestId && `request ${problem.requestId}`].filter(Boolean).join(' · ');
 }

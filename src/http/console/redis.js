@@ -27,6 +27,8 @@ export async function database(namespace) {
 /** Returns the result of a reply, or throws its error. */
 export function result(reply) {
   if (reply.error === undefined) return reply.result;
+  // There is no HTTP error status, hence the 0. An `UNKNOWN` error means that the write may have been
+  // applied.
   throw new Problem(0, { title: 'The command failed', detail: reply.error, outcome: reply.error.startsWith('UNKNOWN ') ? 'unknown' : null });
 }
 
@@ -66,6 +68,7 @@ export async function executeIf(db, key, { check, expected, commands, conflict }
   const values = [];
   const argument = (value) => `ARGV[${values.push(value)}]`;
   const call = ([name, ...rest]) => `redis.call(${[argument(name), 'KEYS[1]', ...rest.map(argument)].join(', ')})`;
+  // An `expected` of null stands for a nil reply, which Lua sees as false.
   const differs = expected === null ? 'found' : `not found or tostring(found) ~= ${argument(expected)}`;
   const script = `local found = ${call(check)} if ${differs} then return 0 end ${commands.map(call).join(' ')} return 1`;
   if (await execute(db, ['EVAL', script, 1, key, ...values]) === 1) return;

@@ -30,6 +30,7 @@ export function pollWhileShown(view, load) {
     } catch (problem) {
       if (problem instanceof Problem) show(problem);
       else reportError(problem);
+      // The poll needs the error, to stop while the token is rejected.
       throw problem;
     }
   }, EVERY_MS);

@@ -10,6 +10,7 @@ export function current() {
   return VIEWS.includes(view) ? [view, argument] : ['overview', ''];
 }
 
+// `moved` is false for the initial load. A view with an argument moves the focus itself.
 function show(moved, changed) {
   const [view, argument] = current();
   for (const name of VIEWS) byId(`view-${name}`).hidden = name !== view;

@@ -3,17 +3,20 @@
 /** Computes each series' value for one period: rates per second, latencies in seconds, hit rate from 0 to 1. */
 const VALUES = {
   http: ({ http }, { seconds }) => http / seconds,
+  // Operations over the Redis protocol (RESP).
   resp: ({ resp }, { seconds }) => resp / seconds,
   errors: ({ failed }, { seconds }) => failed / seconds,
   hitRate: ({ hits, reads }) => (reads === 0 ? null : hits / reads),
   p50: ({ latency }, { bounds }) => quantile(latency, bounds, 0.5),
   p99: ({ latency }, { bounds }) => quantile(latency, bounds, 0.99),
   keys: ({ keys }) => keys,
+  // `memory` is what the replicas' keys and logs use, and `resident` the resident memory of the processes.
   memory: ({ memory_bytes: bytes }) => bytes,
   resident: ({ resident_bytes: bytes }) => bytes,
   evicted: ({ evicted }, { seconds }) => evicted / seconds,
   expired: ({ expired }, { seconds }) => expired / seconds,
   connections: ({ connections }) => connections,
+  // The number of busy cores.
   cpu: ({ cpu_ms: ms }, { seconds }) => ms / 1000 / seconds,
 };
 

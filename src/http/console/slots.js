@@ -83,6 +83,7 @@ export function startSlots() {
     const { slots, groups } = state.cluster;
     const unserved = groups.filter((group) => !isServed(group)).map(({ id }) => id);
     outage.hidden = !slots.some(({ group }) => unserved.includes(group));
+    // Group 0 stores the cluster metadata and has no slots.
     buttons(groups.filter(({ id }) => id !== 0).map((group) => ({ ...group, pressed: group.id === selected, served: isServed(group) })));
 
     const leaders = new Map(groups.map(({ id, leader }) => [id, leader]));

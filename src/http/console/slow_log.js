@@ -7,6 +7,8 @@ import { pollWhileShown } from './report.js';
 import { table, textView } from './table.js';
 
 const SHOWN_MAX = 50;
+// The field and the label of each phase: waiting for a log entry, from then until it was applied,
+// confirming the leadership for a read, and waiting for the node to which the request was forwarded.
 const PHASES = [['queued_ms', 'queued'], ['applied_ms', 'replication'], ['read_index_ms', 'read index'], ['forwarded_ms', 'forwarded']];
 
 const duration = (ms) => format.latency(ms / 1000);

@@ -12,6 +12,8 @@ const EVENTS_EVERY_MS = 2000;
 /** Maximum number of events in the history. */
 const HISTORY_MAX = 50;
 
+// `self` is the ID of the node that served this page, `history` the recent events, and `recorder` the
+// charts' data.
 /**
  * Empty until the first response. `rebalance` is the automatic rebalancing plan, `problem` is why the last poll failed,
  * and `since` is when polls began to fail, in ms.
@@ -55,6 +57,8 @@ async function pollEvents() {
 
 async function pollCluster() {
   try {
+    // Any local report names this node in `seen_by`. Group 0, which stores the cluster metadata, always
+    // exists.
     state.self ??= (await get('/v1/cluster/groups/0?local=true')).seen_by;
     state.cluster = await get('/v1/cluster?timeout=6s');
     healthy();
@@ -72,6 +76,7 @@ function healthy() {
 }
 
 function failed(problem) {
+  // Status 0 means that no response arrived.
   if (problem.status !== 0) markReachable();
   else if (!unreachable) recordEvent('This node is unreachable.');
   unreachable = problem.status === 0;
@@ -93,6 +98,7 @@ async function pollGroups() {
 async function pollCharts() {
   const node = charted;
   const history = await get(`/v1/cluster/history?timeout=6s${node && `&node=${node}`}`);
+  // The user chose another node during the request.
   if (node !== charted) return pollCharts();
   state.recorder.read(history);
   return notify('charts');
