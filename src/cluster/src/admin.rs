@@ -83,8 +83,9 @@ impl AdminClient {
         nodes.into_iter().filter(|&node| !self.requests.router.is_unresponsive(node)).collect()
     }
 
-    /// Sends a request that any node but this one can execute, to the first of `nodes` that responds to a
-    /// probe.
+    /// Sends a request that any node but this one can execute. It goes to the first of `nodes` whose
+    /// response to a probe shows that it is active, and has a leader for the meta group (the group that
+    /// stores the cluster metadata).
     pub(crate) async fn call_any_other<T: DeserializeOwned>(
         &self,
         nodes: Vec<NodeId>,
@@ -177,6 +178,8 @@ fn has_missed_leader(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::NoLeader | ErrorKind::UnknownGroup | ErrorKind::NotReady)
 }
 
+/// Converts a transport error. Its kind is `NoLeader`, so that `call_leader` tries another node if the
+/// request was not applied.
 fn unreachable_node(node: NodeId, error: &CallError) -> Error {
     let detail = format!("node {node}: {error}");
     match error {

@@ -19,6 +19,7 @@ use crate::backup_repository::SavedSlots;
 use crate::service_level::ServiceLevel;
 
 /// An infrequent control request between nodes. The response is a `Result<serde_json::Value, Error>`.
+/// `Node` returns the node's `NodeView`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     Node,
@@ -26,10 +27,12 @@ pub(crate) enum AdminRequest {
     Report,
     /// Returns the node's `SettingView`s.
     Settings,
-    /// Probes the node's seeds, and returns its `ForeignSeed`s.
+    /// Probes the node's seeds (the addresses through which it joins), and returns as `ForeignSeed`s those
+    /// that belong to another cluster.
     ForeignSeeds,
     /// Returns the `Event`s that the node has.
     Events,
+    /// Makes the node log and keep events that another node reports.
     AddEvents {
         events: Vec<Event>,
     },
@@ -38,11 +41,14 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         id: u64,
     },
-    /// Returns a group's `OpenState` from its leader.
+    /// Returns a group's `OpenState` from its leader: the part of its state on which other groups depend,
+    /// such as its slots and prepared transactions.
     OpenState {
         group: GroupId,
     },
+    /// Exchanges the known peer addresses. The response is the receiver's own `AddressReport`.
     Addresses(AddressReport),
+    /// Reports the keys that were read on another replica to the leader, which chooses the keys to evict.
     Reads {
         group: GroupId,
         report: ReadReport,
@@ -53,7 +59,7 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         chunk: FrequencyChunk,
     },
-    /// Pauses a group's log at its leader for at most `ms`, and returns a `PausedGroup`.
+    /// Pauses a group's log at its leader for at most `ms`, for a backup, and returns a `PausedGroup`.
     PauseLog {
         group: GroupId,
         id: u64,
@@ -66,6 +72,7 @@ pub(crate) enum AdminRequest {
         group: GroupId,
         id: u64,
         cut: Option<GroupCut>,
+        /// For an incremental backup, the versions up to which its base already contains the entries.
         base_versions: Vec<SavedSlots>,
     },
     /// Tests a backup location that contains `file`, and returns a `Result<(), String>`.
@@ -96,6 +103,8 @@ pub(crate) enum AdminRequest {
         limit: usize,
         bytes_min: u64,
     },
+    /// Returns the `GroupView` of the node's replica. With `digest`, it includes a checksum of the whole
+    /// state.
     Group {
         group: GroupId,
         digest: bool,
@@ -141,6 +150,7 @@ pub(crate) enum AdminRequest {
     Rebalance {
         replication_factor: Option<usize>,
     },
+    /// Transfers the leadership of a group that the node leads to the node `to`.
     Transfer {
         group: GroupId,
         to: NodeId,
@@ -150,6 +160,7 @@ pub(crate) enum AdminRequest {
     RemoveNode {
         node: NodeId,
     },
+    /// Takes a snapshot of the node's replica, and returns the last log index that it covers.
     Snapshot {
         group: GroupId,
         timeout_ms: u64,
@@ -186,6 +197,7 @@ pub(crate) struct NodeReport {
     /// The memory that each of its data groups uses, in bytes.
     pub(crate) group_bytes: Vec<(GroupId, u64)>,
     pub(crate) led: Vec<LedGroup>,
+    /// The data groups whose keys the node can serve, and the result of its own readiness checks.
     pub(crate) service: ServiceLevel,
 }
 
@@ -201,8 +213,8 @@ impl NodeReport {
 pub(crate) struct LedGroup {
     pub(crate) group: GroupId,
     pub(crate) term: u64,
-    /// The number of operations in the last history period, or `None` if the node has led for less than one
-    /// period.
+    /// The number of operations in the last period (10 s) of the metrics history, or `None` if the node has
+    /// led for less than one period.
     pub(crate) operations: Option<u64>,
     /// The size of the group's map in bytes.
     pub(crate) bytes: u64,
@@ -211,6 +223,7 @@ pub(crate) struct LedGroup {
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Whether the leader has lost contact with a majority, and therefore cannot commit.
     pub(crate) lacks_quorum: bool,
+    /// How many more nodes or zones may fail without the loss of the group's quorum.
     pub(crate) failure_tolerance: FailureTolerance,
 }
 
@@ -240,7 +253,8 @@ pub(crate) struct AddressReport {
 /// The requester of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ChangeOrigin {
-    /// An operator. A change of the voters makes the group manually placed.
+    /// An operator. A change of the voters makes the group *manually placed*: the metadata then records its
+    /// number of voters, in `manual_voters`.
     Operator,
     /// A larger operation, such as the removal of a node or the addition of a group.
     Operation,
@@ -257,7 +271,7 @@ pub enum GroupChange {
     /// Adds a node as a learner, waits until it has caught up, and makes it a voter.
     AddVoter(NodeId),
     /// Removes a voter from the group, and its replica from the node. A voter of the meta group becomes a
-    /// learner.
+    /// learner instead, because that group stores the cluster metadata, of which every node has a replica.
     RemoveVoter(NodeId),
     /// Adds a replica that does not vote.
     AddLearner(NodeId),

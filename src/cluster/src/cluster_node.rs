@@ -54,8 +54,9 @@ impl Deref for ClusterNode {
 }
 
 impl ClusterNode {
-    /// Counts the followers of the data groups that `is_included` selects, or of all if it selects none. If a
-    /// leader does not respond promptly, the count is 0.
+    /// Counts the followers that have all acknowledged writes, for Redis's `WAIT`. The count covers the
+    /// data groups that `is_included` selects, or all if it selects none. If a leader does not respond
+    /// promptly, the count is 0.
     pub async fn count_followers(&self, is_included: impl Fn(GroupId) -> bool) -> FollowerCount {
         FollowerCount::begin(self, &self.control.admin, is_included).await
     }
@@ -106,7 +107,8 @@ impl ClusterNode {
         &self.control.status
     }
 
-    /// Returns the component that chooses and reports the Sentinel master.
+    /// Returns the component that chooses and reports the node that Redis Sentinel clients see as the
+    /// master.
     pub fn sentinel(&self) -> &Sentinel {
         &self.control.sentinel
     }

@@ -22,10 +22,11 @@ use tokio::time::sleep;
 
 use crate::limits::CONFIGURED_RETRY_PAUSE;
 
+/// The text of each setting, by name.
 type Texts = BTreeMap<String, String>;
 
 /// Applies the changes, and retries until it succeeds. If there are any changes, this requires the meta
-/// group to be available.
+/// group, which stores the cluster metadata, to be available.
 pub(crate) async fn apply_changes(node: &Node) {
     let previous = node.storage().identity.lock().identity.configured.clone();
     let configured = loop {
@@ -47,6 +48,9 @@ async fn try_apply(node: &Node, previous: Option<&Configured>) -> Result<Configu
 
     let config = &node.storage().own_config;
     let mut settings = inherited_values(config);
+
+    // Without a record from an earlier start, no setting counts as changed, so the values are only
+    // recorded.
     let Some(previous) = previous.map(|previous| &previous.settings) else {
         settings.extend(given_values(config));
         return Ok(Configured { settings, users });

@@ -56,17 +56,22 @@ pub(crate) struct ControlPlane {
     pub(crate) membership: Arc<Membership>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) addresses: Arc<AddressDiscovery>,
+    /// Deletes the local replicas that are no longer needed.
     pub(crate) replica_gc: Arc<ReplicaGc>,
     pub(crate) migration: Arc<Migration>,
     pub(crate) rebalancer: Arc<Rebalancer>,
+    /// Drives the actual state of the cluster towards the cluster metadata.
     pub(crate) reconciler: Arc<Reconciler>,
+    /// Monitors this node's memory and disk.
     pub(crate) monitor: Arc<NodeMonitor>,
     pub(crate) history: Arc<MetricsHistory>,
     pub(crate) key_reports: KeyReports,
+    /// Enforces memory quotas, idle TTLs and rate limits.
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) reports: Arc<NodeReports>,
     pub(crate) availability: Arc<Availability>,
     pub(crate) status: Arc<Status>,
+    /// Chooses the node that Redis Sentinel clients see as the master.
     pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) settings: Arc<Settings>,
@@ -195,6 +200,7 @@ impl ControlPlane {
         })
     }
 
+    /// Executes an admin request that is addressed to this node.
     async fn dispatch(self: Arc<Self>, request: AdminRequest) -> JsonResponse {
         match request {
             AdminRequest::Node => json_response(&self.status.own_view()),

@@ -40,7 +40,7 @@ pub(crate) struct FollowerReport {
     index: u64,
     /// The number of followers that have the entry at `index`.
     count: usize,
-    /// The size of the group's majority, minus one.
+    /// The size of the group's majority, minus one: the followers that form a majority with the leader.
     in_majority: usize,
 }
 
@@ -69,8 +69,9 @@ impl FollowerCount {
         self.0.iter().map(|followers| followers.count).min().unwrap_or(0)
     }
 
-    /// Like [`Self::get`], but at most a majority minus one. A majority syncs each `sync` write, so the
-    /// write is on the disks of one more replica than this count, even if the leader is not among them.
+    /// Like [`Self::get`], but at most a majority minus one, for `WAITAOF`. A majority syncs each write
+    /// with the durability `sync`, so such a write is on the disks of one more replica than this count,
+    /// even if the leader is not among them.
     pub fn in_majority(&self) -> usize {
         self.0.iter().map(|followers| followers.count.min(followers.in_majority)).min().unwrap_or(0)
     }

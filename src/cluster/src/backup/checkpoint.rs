@@ -1,5 +1,6 @@
-//! Checkpoints: frozen views of groups that a backup reads page by page. Pages are served by the node that
-//! took the checkpoint, even if it has since lost leadership.
+//! Checkpoints: frozen views (immutable copy-on-write copies) of the groups' maps, which a backup reads
+//! page by page. Pages are served by the node that took the checkpoint, even if it has since lost
+//! leadership.
 
 use bytes::Bytes;
 use quorate_group::{HotKeys, wire};
@@ -23,6 +24,8 @@ pub(crate) struct CheckpointInfo {
     /// Every entry that becomes visible after the checkpoint has a higher version than this.
     pub(crate) version: u64,
     pub(crate) keys: u64,
+    /// The group's namespace epoch, a counter that increases with every change of any namespace. All
+    /// checkpoints of a backup must have the same.
     pub(crate) namespace_epoch: u64,
 }
 
@@ -63,6 +66,7 @@ fn base_version(base_versions: &[SavedSlots], slot: Slot) -> u64 {
     base_versions.get(at).filter(|slots| slots.first <= slot).map_or(0, |slots| slots.version)
 }
 
+/// Decodes a page that `view` has encoded.
 pub(super) fn page(input: &mut Decoder) -> Result<BackupPage, DecodeError> {
     let (next, keys) = input.value()?;
     Ok(BackupPage { next, keys, records: input.bytes()? })

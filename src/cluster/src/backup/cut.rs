@@ -30,6 +30,7 @@ pub(crate) struct PausedGroup {
     version: u64,
     /// The prepared transactions in ascending order, each with its participants.
     prepared: Vec<(JsonTxnId, Vec<GroupId>)>,
+    /// The transactions that the group has committed, and that other participants may not have finished.
     commit_records: BTreeSet<JsonTxnId>,
 }
 
@@ -90,7 +91,8 @@ impl GroupCut {
 }
 
 /// Returns the transactions that the cut includes although no group has committed them yet, with their
-/// participants.
+/// participants. The coordinator of such a transaction could still abort it, so the backup must confirm
+/// that it commits.
 pub(super) fn unconfirmed_commits(all: &BTreeMap<GroupId, PausedGroup>) -> BTreeMap<TxnId, Vec<GroupId>> {
     let mut unconfirmed = BTreeMap::new();
     for (&group, own) in all {

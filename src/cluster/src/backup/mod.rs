@@ -226,6 +226,8 @@ impl Backups {
         deadline: Instant,
     ) -> Result<Option<ClusterCheckpoint>> {
         let metadata = self.metadata.refresh().await?;
+
+        // Each id names the pause of its group's log, and then the group's checkpoint.
         let ids: BTreeMap<GroupId, u64> =
             metadata.groups.keys().map(|&group| (group, FrozenViews::new_id())).collect();
 
@@ -254,9 +256,10 @@ impl Backups {
         });
 
         // A transaction that all participants have prepared can still be aborted by its coordinator, until
-        // a resolver has queried the participants. So query each such transaction that the cut includes.
+        // a resolver (the component that decides unfinished transactions) has queried the participants. So
+        // query each such transaction that the cut includes, the cut being the groups' states at the pause.
         // The queries are sent now and wait for the end of the pause, so that they are applied before the
-        // commit records are deleted.
+        // commit records are deleted. A commit without its records would appear as aborted.
         let unconfirmed = cut::unconfirmed_commits(&paused);
         let mut queries = Vec::new();
         for (&id, participants) in &unconfirmed {
@@ -330,9 +333,10 @@ impl Backups {
         };
         let (map, version) = blocking::compute(move || map.into_checkpoint(|id| cut.has_committed(id))).await;
 
-        // The next incremental backup relies on these versions, so they must survive a power loss: force a
-        // sync if syncs are deferred. Otherwise write nothing, so that a cluster with full disks can still be
-        // backed up.
+        // The next incremental backup relies on these versions, so they must survive a power loss. If a
+        // namespace acknowledges writes before they are synced, or this node's metadata cannot rule that
+        // out, commit a tick, which makes all earlier entries durable. Otherwise write nothing, so that a
+        // cluster with full disks can still be backed up.
         let namespace_epoch = map.namespaces().epochs.latest();
         let metadata = self.metadata.get().filter(|own| own.namespace_epochs.latest() == namespace_epoch);
         if metadata.is_none_or(|metadata| metadata.defers_syncs()) {
@@ -413,6 +417,8 @@ impl ClusterCheckpoint {
         spans
     }
 
+    /// Returns the groups whose namespaces differ from those of the metadata. The namespace epoch is a
+    /// counter that increases with every change of any namespace.
     fn groups_with_other_namespaces(&self) -> Vec<GroupId> {
         let epoch = self.metadata.namespace_epochs.latest();
         self.groups

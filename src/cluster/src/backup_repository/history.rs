@@ -1,8 +1,9 @@
 //! The order and the ages of the backups in a location, which must not depend on one reading of a wall clock.
 //!
 //! The name and `taken_ms` of a backup come from the wall clock of one node. They only order the backups of
-//! different clusters. Within a cluster, the versions of the slots give the order, and the cluster time gives
-//! the ages. If those two contradict each other, the order is unknown.
+//! different clusters. Within a cluster, the versions of the slots, which grow with every write, give the
+//! order. The cluster time, a replicated clock that ignores a step of a node's wall clock, gives the ages.
+//! If those two contradict each other, the order is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -27,9 +27,12 @@ pub struct OpenBackup {
 pub struct BackupKeys {
     newer: OpenBackup,
     base: Option<BaseBackup>,
-    /// The first slot for which the `newer` backup has not been read completely.
+    /// The first slot for which the `newer` backup has not been read completely. At its end, this is
+    /// `SLOTS + 1`, which is also past the value `SLOTS` that stands for the end of the base.
     through: Slot,
+    /// The keys that have been read, but not yet returned.
     found: VecDeque<BackupKey>,
+    /// The number of keys returned so far.
     count: u64,
     bytes_total: u64,
 }
@@ -40,6 +43,8 @@ struct BaseBackup {
     /// The records that wait until the incremental backup has been read past their slots.
     page: Vec<BackupRecord>,
     has_ended: bool,
+    /// The slots and versions of the entries that the incremental backup inherits, and that have not been
+    /// found in this one yet.
     unchanged: Unchanged,
 }
 
@@ -90,6 +95,7 @@ impl OpenBackup {
         self.pages.finish().map(|()| None).map_err(|error| self.invalid(self.pages.incomplete_key(), &error))
     }
 
+    /// Returns the next page without decoding its records, or `None` at the end.
     async fn packed_page(&mut self) -> BackupResult<Option<Bytes>> {
         loop {
             match self.frames.next_frame().map_err(|error| self.damaged(error))? {
@@ -118,8 +124,8 @@ impl OpenBackup {
 
 impl BackupStorage {
     /// Returns the full backup on which a cluster's next incremental backup can be based: its newest full
-    /// backup in `all`, if that was taken at the cluster time `since_ms` or later. Verifies all its
-    /// checksums, because an incremental backup is useless without an intact base.
+    /// backup in `all`, if that was taken at `since_ms` or later, in cluster time (the cluster's replicated
+    /// clock). Verifies all its checksums, because an incremental backup is useless without an intact base.
     ///
     /// # Errors
     /// If that backup is damaged or cannot be read. The next backup must then be a full one.

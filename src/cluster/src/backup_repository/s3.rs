@@ -92,7 +92,8 @@ impl BucketWriter {
     }
 
     pub(super) async fn abort(self) {
-        // Errors are ignored: the store eventually discards the parts of an incomplete upload.
+        // Errors are ignored: an incomplete upload never becomes an object, so it cannot be taken for a
+        // backup.
         let _ = self.0.abort().await;
     }
 }

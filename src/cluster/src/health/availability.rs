@@ -55,13 +55,16 @@ struct Survey {
     unavailable_for: Option<Duration>,
     /// Whether this node's disk is full, and that of another node is not.
     has_peer_with_space: bool,
+    /// How many more nodes or zones may fail before a needed group loses its quorum.
     failure_tolerance: FailureTolerance,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Outage {
     duration: Duration,
+    /// Whether a majority of the group's voters responds to this node.
     is_majority_up: bool,
+    /// Whether the cause may be this node's links: another node serves the group, or all nodes are silent.
     /// See [`routing::Outage::is_cut_off`].
     is_cut_off: bool,
 }
@@ -121,9 +124,10 @@ impl Availability {
         self.latest.lock().has_peer_with_space
     }
 
-    /// Returns whether a node responds and stores entries. This is judged by its replica of the meta group,
-    /// which every node has and which shares the write-ahead log with the other replicas. A replica of a
-    /// data group is no evidence, because it may lag for hours only because it is large.
+    /// Returns whether a node responds and stores entries. This is judged by its replica of the meta group
+    /// (the group with the cluster metadata), which every node has and which shares the write-ahead log
+    /// with the other replicas. A replica of a data group is no evidence, because it may lag for hours only
+    /// because it is large.
     pub(crate) fn is_working(&self, node: NodeId) -> bool {
         let lagging_for = self.latest.lock().lagging.get(&(META_GROUP, node)).copied();
         self.storage.is_alive(node) && lagging_for < Some(LAG_FAILED_AFTER)
@@ -202,6 +206,8 @@ impl Availability {
         let has_peer_with_space =
             self.storage.is_disk_full() && reports.values().any(NodeReport::has_free_space);
         reports.insert(self.storage.id, self.reports.own());
+
+        // The node counts as unavailable until the loop finds an available data group.
         let mut survey =
             Survey { unavailable_for: Some(Duration::ZERO), has_peer_with_space, ..Survey::default() };
         let mut tolerances = Vec::new();
@@ -248,6 +254,7 @@ impl Availability {
         }
         survey.failure_tolerance = FailureTolerance::of_all(tolerances);
 
+        // Unlike `reports`, these include the peers whose reports arrive although no request reaches them.
         let mut peers = self.reports.current();
         peers.retain(|node, _| metadata.nodes.contains_key(node));
         survey.compare_with(&peers, metadata);

@@ -75,7 +75,8 @@ impl ConsistencyChecks {
         Ok(operation)
     }
 
-    /// Background task that checks all groups every `verify-interval`, while this node leads the meta group.
+    /// Background task that checks all groups every `verify-interval`, while this node leads the meta
+    /// group, which stores the cluster metadata.
     pub(crate) async fn run(self: Arc<Self>) {
         let storage = self.node.storage();
         let started_ms = wall_ms();
@@ -89,6 +90,8 @@ impl ConsistencyChecks {
             };
             let interval_ms = storage.config().verify_interval;
             let waited_ms = wall_ms().abs_diff(metadata.consistency.checked_ms.unwrap_or(started_ms));
+
+            // The interval has passed, and is not 0, which disables the checks.
             if (1..=waited_ms).contains(&interval_ms)
                 && let Err(error) = self.check_all(None).await
             {
@@ -166,6 +169,7 @@ impl ConsistencyChecks {
         while self.node.storage().is_alive(node) && Instant::now() < until.min(deadline) {
             match self.admin.call_node(node, &AdminRequest::Digests { group, id }, ADMIN_RPC_TIMEOUT).await {
                 Ok(Some(ReplicaDigests { index, digests: Some(digests) })) => return Some((index, digests)),
+                // The replica has applied the entry and is still hashing, so keep waiting.
                 Ok(Some(_)) => until = Instant::now() + VERIFY_APPLY_TIMEOUT,
                 Ok(None) | Err(_) => {}
             }
@@ -175,6 +179,8 @@ impl ConsistencyChecks {
     }
 }
 
+/// Returns the replicas whose digests differ from those of the majority, which are all of them if no
+/// majority agrees. Returns `None` if all agree.
 fn compare(group: GroupId, index: u64, digests: &BTreeMap<NodeId, Digests>) -> Option<Mismatch> {
     let is_majority =
         |own: &Digests| 2 * digests.values().filter(|other| *other == own).count() > digests.len();

@@ -51,7 +51,9 @@ enum Reporter {
 struct Fact {
     kind: &'static str,
     reporter: Reporter,
+    /// The text of the event when the fact begins, or `None` for no event.
     began: Option<String>,
+    /// The text of the event when the fact ends, or `None` for no event.
     ended: Option<String>,
 }
 
@@ -134,6 +136,7 @@ impl Events {
             let events = self.changes(before.take(), &mut now, &metadata);
             before = Some(now);
             if is_first {
+                // Copy the earlier events from the peers.
                 self.recent().await;
             }
             self.publish(events).await;
@@ -301,7 +304,8 @@ impl Facts {
         self.0.insert(began.clone(), Fact { kind, reporter, began: Some(began), ended });
     }
 
-    /// Adds a fact of the cluster metadata.
+    /// Adds a fact of the cluster metadata. The leader of the meta group, which stores that metadata,
+    /// reports it.
     fn add_keyed(&mut self, kind: &'static str, key: String, began: Option<String>, ended: Option<String>) {
         self.0.insert(key, Fact { kind, reporter: Reporter::Leader(META_GROUP), began, ended });
     }

@@ -38,6 +38,8 @@ pub(super) fn transfers<'a>(
         led.iter().flat_map(GroupView::transfers).map(labelled).collect();
     let migrations =
         operations.filter_map(|operation| operation.transfer).filter(|own| own.phase == TransferPhase::Slots);
+
+    // A slot migration has empty `group` and `peer` labels.
     all.extend(migrations.map(|transfer| (String::new(), String::new(), transfer)));
 
     let mut gauge = |name, help, value: fn(&Transfer) -> Option<u64>| {

@@ -28,7 +28,8 @@ use crate::limits::{
     REPORTED_KEY_BYTES_MAX, REPORTED_KEYS_MAX, VIEW_TIMEOUT,
 };
 
-/// One of a node's most accessed keys: its position as a number, its accesses and its description.
+/// One of a node's most accessed keys: its position (its slot and hash, which identify it on all nodes) as
+/// a number, its accesses and its description.
 type HotKey = (u64, KeyAccesses, ReportedKey);
 
 /// The result of one step of the search for big keys.
@@ -81,6 +82,7 @@ impl KeyReports {
     /// `not-ready` if the node has no cluster metadata yet. A group that cannot be searched only makes the
     /// report incomplete.
     pub async fn big_keys(&self, limit: usize, deadline: Instant) -> Result<KeyReport> {
+        // Reserve a part of the time for sending the response.
         let deadline =
             deadline - deadline.saturating_duration_since(Instant::now()) / BIG_KEYS_RESPONSE_DIVISOR;
         let metadata = self.requests.router.require_metadata()?;

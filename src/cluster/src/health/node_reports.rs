@@ -157,6 +157,8 @@ impl NodeReports {
     fn has_pending_work(&self, report: &NodeReport) -> bool {
         let storage = self.node.storage();
         let Some(metadata) = self.node.metadata_store().get() else { return true };
+
+        // A group that has slots, but whose keys this node cannot serve.
         let is_unserved =
             |group: &GroupId| metadata.has_slots(*group) && !report.service.groups.contains(group);
         report.disk_shortage.is_some()
@@ -168,7 +170,8 @@ impl NodeReports {
             || metadata.settings.values().any(|settings| settings.idle_ttl_ms.is_some())
     }
 
-    /// Monitors the nodes that this one may have to replace: its fellow voters, and the Sentinel master.
+    /// Monitors the nodes that this one may have to replace, so that it notices their failure as early as
+    /// possible: its fellow voters, and the node that Redis Sentinel clients see as the master.
     fn monitor_peers(&self) {
         let storage = self.node.storage();
         let master = self.node.metadata_store().get().and_then(|metadata| metadata.sentinel_master);
