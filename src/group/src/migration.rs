@@ -1,6 +1,8 @@
 //! The replica's support for migrating slots away from its group. The migration, which `quorate-cluster`
 //! drives, first copies the slots' keys from a frozen view of the map. Meanwhile the replica tracks the
 //! keys that change (the dirty keys), so that they can be copied again.
+//! Finally, a cross-group transaction *releases* the slots: the source group gives them up, and the
+//! destination group takes them over.
 
 use std::sync::Arc;
 
@@ -23,20 +25,23 @@ pub struct MigrationSource {
 pub struct ReleasedSlots {
     /// The released slots. Copied slots with keys locked by a transaction are not included.
     pub slots: SlotSet,
-    /// The source group's epoch after the release.
+    /// The source group's epoch after the release. The epoch grows whenever the group's slots change.
     pub epoch: u64,
-    /// The source group's version.
+    /// The source group's version: the counter from which it numbers the writes to its keys.
     pub version: u64,
+    /// The latest time stated by a request whose idempotency record has expired and been removed, in ms.
     /// See [`TtlMap::expired_requests_until_ms`].
     pub expired_requests_until_ms: u64,
     /// The slots from which keys were removed, each with the largest version of its removed keys.
     pub removed: Vec<(Slot, u64)>,
-    /// The invalidations in these slots whose entries may still be stored.
+    /// The invalidations (logical deletions of all keys with a tag or prefix) in these slots whose entries
+    /// may still be stored.
     pub invalidated: Vec<ImportInvalidations>,
 }
 
 impl MigrationSource {
-    /// Starts tracking dirty keys in the first slots of `slots`, up to a total size of `bytes`.
+    /// Starts tracking dirty keys in the first slots of `slots`: as many as hold about `bytes`, and at
+    /// least one.
     pub fn begin(replica: &Arc<Group>, slots: &SlotSet, bytes: u64) -> Self {
         let mut map = replica.map().write();
         let slots = map.migration_source().first_slots(slots, bytes);
@@ -55,7 +60,8 @@ impl MigrationSource {
         &self.replica
     }
 
-    /// Returns a frozen view of the map, which any thread can read without blocking the replica.
+    /// Returns a frozen view of the map: its current state, which later writes do not change, and which any
+    /// thread can read without blocking the replica.
     pub fn frozen_view(&self) -> TtlMap {
         self.replica.map().read().frozen_view()
     }

@@ -51,9 +51,9 @@ impl Ahead {
         };
 
         match ahead.apply(entry) {
-            // Ticks, which have no commands, and entries with a rejected command still wait for the commit.
-            // Otherwise a caller that reads the real map and retries would loop without letting simulated
-            // time pass.
+            // Entries with a tick (a proposal without commands, which only advances the group's clock) or a
+            // rejected command still wait for the commit. Otherwise a caller that reads the real map and
+            // retries would loop without letting simulated time pass.
             Ok(_) if waiters.iter().any(|waiter| waiter.count == 0) => return waiters,
             Ok(replies) if replies.replies.iter().any(|reply| matches!(reply, Reply::Rejected(_))) => {
                 return waiters;
@@ -86,7 +86,8 @@ pub(crate) fn unconfirmed(raft: &Raft, lease: Option<&LeaderLease>) -> Option<u6
 }
 
 /// Implements the mutant `ExpireByOwnClock`, which treats a key as missing if it has expired by this node's
-/// wall clock. Correct code uses group time, on which all replicas agree.
+/// wall clock. Correct code uses group time, the clock that advances with the log, on which all replicas
+/// agree.
 pub(crate) fn by_own_clock(found: Lookup) -> Lookup {
     let is_due =
         matches!(&found, Lookup::Hit(entry) if entry.expiry_time.is_some_and(|at_ms| at_ms <= wall_ms()));

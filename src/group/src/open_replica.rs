@@ -38,8 +38,9 @@ use crate::{Group, GroupDeps, LogFloor, NeedsSnapshot, Raft, roles, ticker};
 impl Group {
     /// Recovers a replica from its log and snapshot, or creates an empty one, and starts it.
     ///
-    /// `floor` is where its log ended when it was last cleared, if ever. The replica has been closed since
-    /// `closed_since`, and has promised no lease since then.
+    /// `floor` is where its log ended when it was last cleared, if ever. Until the log has regrown that
+    /// far, the floor counts in elections in its place. The replica has been closed since `closed_since`,
+    /// and has promised no lease since then.
     ///
     /// The error is a [`NeedsSnapshot`] if the log and the vote are intact, but the snapshot is missing,
     /// corrupt or invalid.
@@ -53,6 +54,8 @@ impl Group {
         closed_since: Instant,
     ) -> BoxFuture<'_, anyhow::Result<Arc<Self>>> {
         Box::pin(async move {
+            // After any other failure, check whether the snapshot is at fault. `diagnose` deletes a bad
+            // snapshot if the log alone has the whole state, and a second attempt then starts from the log.
             let failed = match Self::try_open(id, deps, floor, closed_since).await {
                 Err(error) if !error.is::<NeedsSnapshot>() => error,
                 result => return result,
@@ -86,7 +89,8 @@ impl Group {
             _ => floor,
         };
 
-        // Restore the state machine from the snapshot and the log.
+        // Restore the state machine from the snapshot and the log. An operator's manual repairs may name
+        // commands to skip and keys to remove.
         let mut log = GroupLog::new(&deps.log, id).skipping(&deps.manual_repairs.commands_to_skip());
         let vote = log.read_vote().await.with_context(|| format!("reading the vote of group {id}"))?;
         let published = log.publish().await.with_context(|| format!("publishing the vote of group {id}"))?;
@@ -130,6 +134,8 @@ impl Group {
             .await
             .with_context(|| format!("recovering group {id}"))?;
 
+        // A replica that has voted before may have promised a lease and forgotten it. So it neither votes
+        // nor campaigns until that lease must have ended (the vote hold-off).
         let has_voted = vote.is_some();
         mutant!(VoteAtOnce => let has_voted = false);
         let vote_hold_off = if has_voted {

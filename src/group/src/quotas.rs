@@ -1,4 +1,6 @@
 //! Keeps a group within its quotas: proposes what the `eviction` module selects, or refuses writes.
+//! The quotas are the group's share of its nodes' memory, and its share of each namespace's cluster-wide
+//! limits.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,6 +34,8 @@ impl ReplicaQuotas {
         // A group that has nothing to evict must not append entries, or its log would grow while it is idle.
         let has_victims = || evictor.is_over() && evictor.has_victims(&self.leadership.map.read());
         while self.leadership.current().is_ok() && before != Some(evicted()) && has_victims() {
+            // The batcher adds an eviction to the entries that it proposes, so a batch without commands is
+            // enough. The loop ends if an entry has evicted nothing.
             before = Some(evicted());
             if self.batcher.propose(Batch::tick()).await.is_err() {
                 return;
@@ -45,8 +49,8 @@ impl ReplicaQuotas {
         self.leadership.applied.evictor.hot_keys(&self.leadership.map.read())
     }
 
-    /// On the leader, evicts a batch of idle keys. On a follower, returns the local reads that must be
-    /// reported to the leader.
+    /// On the leader, evicts a batch of idle keys: those unused for their namespace's idle timeout. On a
+    /// follower, returns the local reads that must be reported to the leader.
     pub async fn evict_idle(&self) -> ReadReport {
         let evictor = &self.leadership.applied.evictor;
         let leads = self.leadership.leads();
@@ -70,7 +74,8 @@ impl ReplicaQuotas {
         Some(batch)
     }
 
-    /// Frees the memory of invalidated keys while this replica is the leader, using at most half of the time.
+    /// Frees the memory of invalidated keys (logically deleted by tag or prefix, but still stored) while
+    /// this replica is the leader, using at most half of the time.
     pub async fn remove_invalidated(&self) {
         loop {
             let started = Instant::now();

@@ -42,7 +42,8 @@ pub(crate) async fn publish(status: Arc<ReplicaStatus>, changes: watch::Sender<(
     }
 }
 
-/// Ends the leadership of a replica whose removal is committed.
+/// Ends the leadership of a replica whose removal is committed. It first offers the leadership to the voter
+/// with the longest log, and then makes openraft recompute its role, which steps it down.
 async fn step_down_if_removed(status: &ReplicaStatus) -> Result<(), Fatal<TypeConfig>> {
     let is_removed = |metrics: &GroupMetrics| {
         metrics.state == ServerState::Leader

@@ -74,11 +74,12 @@ pub struct GroupProbe {
     pub snapshot: Option<EntryId>,
     /// The newest configuration in the log, committed or not.
     pub members: MembersProbe,
-    /// The group time of the state, in ms.
+    /// The group time of the state: the replicated clock by which keys expire, in ms.
     pub time_ms: u64,
-    /// The version of the last change to the state.
+    /// The version (sequence number) of the last change to the state.
     pub version: u64,
-    /// The epoch of the slot table that the state knows, and the slots that the group owns.
+    /// The epoch (version number) of the slot table that the state knows, and the slots that the group
+    /// owns.
     pub slots: (u64, SlotSet),
     /// A checksum of the state, if requested. It is equal on all replicas with equal `applied`.
     pub digest: Option<u64>,

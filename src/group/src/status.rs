@@ -29,8 +29,11 @@ pub struct ReplicaStatus {
     pub(crate) leadership: Leadership,
     pub(crate) log: SharedLog,
     pub(crate) inbound: Arc<Inbound>,
+    /// Whether this replica, as the leader, has been unable to commit for a while.
     pub(crate) quorum_loss: Arc<QuorumLoss>,
+    /// The progress of the replicas that are behind this leader.
     pub(crate) catch_ups: CatchUps,
+    /// The keys that an operator has marked for removal in a manual repair.
     pub(crate) keys_to_remove: Vec<Key>,
 }
 
@@ -57,8 +60,9 @@ impl ReplicaStatus {
         self.leadership.with_metrics(|metrics| Some((metrics.current_term, metrics.current_leader?)))
     }
 
-    /// Returns the expiry lag: how far group time is behind the leader's clock, as this replica knows it.
-    /// Returns zero if no key's expiry time has passed by that clock.
+    /// Returns the expiry lag: how far group time (the replicated clock by which keys expire) is behind the
+    /// leader's clock, as this replica knows it. Returns zero if no key's expiry time has passed by the
+    /// leader's clock.
     pub fn expiry_lag(&self) -> Duration {
         let now_ms = self.leadership.now_ms();
         let is_due = self.leadership.applied.expiry_time().is_some_and(|expiry_time| expiry_time <= now_ms);
@@ -244,6 +248,8 @@ impl ReplicaStatus {
         }
     }
 
+    /// Returns the other groups of the transactions that were prepared here at least `HEALTHY_WITHIN` ago
+    /// and are still undecided.
     fn locks_wait_for(&self) -> Vec<GroupId> {
         let stalled_ms = self.leadership.now_ms().saturating_sub(HEALTHY_WITHIN.as_millis() as u64);
         let mut groups = BTreeSet::new();
@@ -257,6 +263,9 @@ impl ReplicaStatus {
     /// replica accepts no more entries or snapshots, and must be closed.
     pub async fn divergence(&self) -> Option<Divergence> {
         let (first_index, last_index) = self.leadership.divergence.lost()?;
+
+        // Only entries that were acknowledged before their sync can be lost in a power failure. If the log
+        // cannot be read, assume that a synced one was lost.
         let has_synced_entry = !self.are_unsynced(first_index, last_index).await.unwrap_or(false);
         Some(Divergence {
             first_index,

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub const APPEND: Service = 1;
 pub(crate) const VOTE: Service = 2;
 pub(crate) const PRE_VOTE: Service = 3;
+/// Transfers the leadership to a voter.
 pub(crate) const TRANSFER: Service = 4;
 /// Start or resume a snapshot transfer.
 pub const SNAPSHOT_BEGIN: Service = 5;
@@ -35,6 +36,8 @@ pub(crate) const SNAPSHOT_END: Service = 7;
 /// Fast failover poll: does the voter see the leader as down, and would it vote for this node?
 pub(crate) const POLL: Service = 8;
 
+/// Recovery after a power loss: where does the voter's log end, is the voter recovering too, and, if it
+/// leads, has it committed a synced entry since the request?
 pub(crate) const RECOVER: Service = 9;
 
 /// Precedes a leadership transfer: would the transferee campaign?
@@ -63,10 +66,12 @@ pub fn is_snapshot(service: Service) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) sender: NodeId,
+    /// The number under which the sender's store keeps the snapshot.
     pub(crate) sequence: u64,
     pub(crate) chunks: u32,
     pub(crate) bytes: u64,
     pub(crate) meta: SnapshotMeta,
+    /// The first entry of each recent leader in the history that the snapshot covers.
     pub(crate) leaderships: Leaderships,
 }
 
@@ -106,7 +111,8 @@ pub(crate) struct AppendHeader {
     /// The leader's clock in ms, or `None` while that clock may still lack the time for which its node was
     /// down.
     pub(crate) time_ms: Option<u64>,
-    /// The index of the leadership's first entry, once the leader has applied it.
+    /// The index of the leadership's first entry, once the leader has applied it. It shows a follower
+    /// whether it has committed entries that the group has lost.
     pub(crate) first_index: Option<u64>,
 }
 

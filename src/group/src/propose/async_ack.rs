@@ -37,13 +37,16 @@ pub(crate) struct AsyncWrites {
     /// Whether every acknowledged write has been applied or has failed. It changes only under the backlog
     /// lock, but is atomic so that reads need not take that lock.
     is_settled: AtomicBool,
+    /// Notified when an acknowledged batch is settled.
     settled: Notify,
+    /// Notified when `Backlog::finished` grows.
     finished: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Backlog {
-    /// The number of `sync` batches and leadership transfers in flight, which block early acks.
+    /// The number of `sync` batches in flight, plus the number of pauses (for example for a leadership
+    /// transfer or a backup). Each of them blocks early acks.
     barriers: usize,
     /// When the newest applied batch was accepted, unless a batch has failed since.
     applied_until: Option<Instant>,
@@ -57,6 +60,7 @@ struct Backlog {
     finished: u64,
 }
 
+/// How a ticket affects early acks. A batch that `Waits` gets none itself, and does not block later ones.
 #[derive(Debug, Clone, Copy)]
 enum TicketKind {
     /// Prevents later writes from being acknowledged early.
@@ -128,6 +132,8 @@ impl AsyncWrites {
         })
     }
 
+    /// Returns whether only a loss of leadership can keep the batch from being applied. That includes that
+    /// this leader has applied all entries of earlier terms, and that no membership change is in progress.
     fn will_succeed(&self, batch: &Batch) -> bool {
         let Ok(commands) = decode_commands(batch.commands.clone(), batch.count as usize) else {
             return false;
@@ -196,6 +202,7 @@ impl AsyncWrites {
 }
 
 impl Backlog {
+    /// Returns whether a batch that would raise `acked_bytes` to `upto` may be acknowledged early.
     fn can_acknowledge(&self, upto: u64, now: Instant) -> bool {
         let is_recent = |accepted_at| now < accepted_at + ASYNC_LAG_MAX || mutant!(UnboundedAsyncAck);
         self.barriers == 0
@@ -218,6 +225,8 @@ impl BacklogTicket {
 impl Drop for BacklogTicket {
     fn drop(&mut self) {
         let mut backlog = self.writes.backlog.lock();
+
+        // A failure resets this to `None`, which stops early acks until another batch has been applied.
         backlog.applied_until = backlog.applied_until.max(Some(self.accepted_at)).filter(|_| self.is_applied);
         if self.number > backlog.finished {
             backlog.finished = self.number;

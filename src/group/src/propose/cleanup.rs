@@ -21,9 +21,11 @@ use super::Batch;
 pub(crate) struct Cleanup {
     /// The transactions whose `Finish` is queued or in flight.
     finishing: Mutex<BTreeSet<TxnId>>,
+    /// Notified when transactions are added to `finishing`.
     queued: Notify,
     /// Each receiver belongs to a request that waits until clean-up has been applied.
     waiters: watch::Sender<()>,
+    /// Notified when a request begins to wait for clean-up.
     awaited: Notify,
 }
 

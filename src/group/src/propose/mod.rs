@@ -48,7 +48,8 @@ use crate::leadership::{Leadership, NotLeader};
 use crate::limits::{CLEANUP_DELAY, EVICTIONS_IN_FLIGHT_MAX, PROPOSALS_QUEUED_MAX};
 use crate::snapshot::throttle::SnapshotThrottle;
 
-/// The random id of a transaction's latches. It is the same in all groups.
+/// The random id of a transaction's latches: its claims on keys in a leader's memory, which make other
+/// writes wait while it runs again after a conflict. The id is the same in all groups.
 pub type LatchId = u64;
 
 /// The reason why a proposal failed.
@@ -106,7 +107,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns a tick: a batch without commands, which only advances group time.
+    /// Returns a tick: a batch without commands, which only advances group time (the replicated clock by
+    /// which keys expire).
     pub(crate) fn tick() -> Self {
         Self::encoded(Bytes::new(), 0)
     }
@@ -143,6 +145,7 @@ impl Batch {
             is_txn_step: batches.iter().any(|batch| batch.is_txn_step),
             lock_timeout: batches.iter().filter_map(|batch| batch.lock_timeout).min(),
             encoded_here: batches.iter().all(|batch| batch.encoded_here),
+            // The minimum is the strictest mode.
             replication: batches.iter().map(|batch| batch.replication).min().unwrap_or_default(),
             ..Self::encoded(commands.into(), count as usize)
         }
@@ -212,6 +215,7 @@ impl Batch {
         Self { lock_timeout, ..self }
     }
 
+    /// Appends the commands and their tag to the entry that `packer` builds.
     fn put(&self, packer: &mut BatchBuilder) -> Result<(), DecodeError> {
         let before = packer.len();
         if self.encoded_here {
@@ -231,9 +235,12 @@ pub(crate) type ProposeResult = Result<Replies, ProposeError>;
 
 struct Proposal {
     batch: Batch,
+    /// When the batch was queued.
     since: Instant,
     /// The span of the request that the proposal belongs to, if the request is traced.
     span: Span,
+    /// The batch's place in the backlog of `async_ack`. Dropping it before `applied` counts the batch as
+    /// failed.
     ticket: BacklogTicket,
     reply: oneshot::Sender<TimedResult>,
 }
@@ -244,10 +251,14 @@ type TimedResult = (ProposeResult, Duration);
 /// A handle to the batcher of one group.
 #[derive(Clone)]
 pub(crate) struct Batcher {
+    /// Decides which `async` writes are acknowledged before they are replicated.
     pub(crate) async_writes: Arc<AsyncWrites>,
     pub(crate) cleanup: Arc<Cleanup>,
+    /// Slows writes while a replica cannot catch up otherwise.
     pub(crate) throttle: Arc<WriteThrottle>,
+    /// Holds back entries while a backup has paused the log.
     gate: Arc<PauseGate>,
+    /// Limits the entries in flight.
     window: Arc<Window>,
     queue: mpsc::Sender<Proposal>,
     queued: Arc<Queued>,
@@ -401,6 +412,7 @@ struct BatchWorker {
     evictions: Arc<Semaphore>,
     gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
+    /// Is told the latency of each entry, so that it can slow snapshot transfers that delay clients.
     snapshot_throttle: Arc<SnapshotThrottle>,
     #[cfg(feature = "mutants")]
     ahead: crate::mutants::Ahead,
@@ -409,6 +421,7 @@ struct BatchWorker {
 /// A caller that waits for the replies to `count` commands of an entry.
 pub(crate) struct Waiter {
     pub(crate) count: usize,
+    /// How long the proposal waited to be packed into an entry.
     queued: Duration,
     span: Span,
     ticket: BacklogTicket,
@@ -470,7 +483,8 @@ impl BatchWorker {
     }
 
     /// Returns this node's leadership once it is ready for proposals. A leader that may lack committed
-    /// entries after a power loss first skips their versions, so that none is reused.
+    /// entries after a power loss first skips their versions (the numbers that identify writes to keys), so
+    /// that none is reused.
     async fn ready_leadership(&mut self) -> Result<LeaderId, NotLeader> {
         let leader = self.leadership.established().await?;
         if self.ready_leader != Some(leader) && self.leadership.recovery.leads_after_loss(leader.term) {
@@ -528,6 +542,8 @@ impl BatchWorker {
     async fn set_namespaces(&self, leader: LeaderId, proposal: Proposal) {
         self.on_dequeued(&proposal);
         let own_epoch = self.leadership.map.read().namespaces().epochs.latest();
+
+        // Each table is numbered by its epoch. The group already has this table or a newer one.
         if SetNamespaces::epoch_of(&proposal.batch.commands) <= Some(own_epoch) {
             return self.reply_without_entry(proposal, Reply::Done);
         }
@@ -608,6 +624,7 @@ impl BatchWorker {
         }
     }
 
+    /// Returns a command that evicts some keys, if the group is over a quota and has keys to evict.
     fn evict(&self) -> Option<Command> {
         let evictor = &self.leadership.applied.evictor;
         evictor.is_over().then(|| evictor.select_victims(self.leadership.map.read())).flatten()
@@ -673,8 +690,9 @@ impl BatchWorker {
                 needs_sync || self.leadership.applied.evictor.has_sync_keys(&self.leadership.map.read());
         }
 
-        // Defer the sync only while no membership change is in progress. After a power loss, a replica
-        // recovers its unsynced entries from the voters, so the set of voters must be stable.
+        // Acknowledge the entry before its disk sync only while no membership change is in progress. After
+        // a power loss, a replica recovers its unsynced entries from the voters, so the set of voters must
+        // be stable.
         if !needs_sync && self.leadership.has_stable_voters() {
             packer.defer_sync();
         }

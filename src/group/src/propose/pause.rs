@@ -31,6 +31,7 @@ struct GateState {
 
 /// Concurrent backups share a pause, and do not extend it.
 struct Pause {
+    /// The ids that the backups have passed to `pause_log`.
     holders: BTreeSet<u64>,
     until: Instant,
     /// Keeps `async` writes from being acknowledged while they cannot be applied.
@@ -121,8 +122,8 @@ impl Group {
         gate.changed.notify_waiters();
     }
 
-    /// Returns a frozen view of the map at `index`, if a quorum confirms that the group had committed no
-    /// later entry when this was called.
+    /// Returns a frozen view (an unchanging copy) of the map at `index`, if a quorum confirms that the
+    /// group had committed no later entry when this was called.
     pub async fn view_if_still_at(&self, index: u64) -> Option<TtlMap> {
         let has_applied = self.leadership.progress.index() >= Some(index);
         let view = self.map().read().frozen_view();

@@ -36,6 +36,8 @@ impl WriteThrottle {
         if self.bytes_per_s.load(Relaxed) == 0 {
             return;
         }
+
+        // Writes may run ahead of the limit by `WRITE_BURST`.
         let until = self.paid_at.lock().and_then(|paid_at| paid_at.checked_sub(WRITE_BURST));
         if let Some(until) = until.filter(|&until| until > Instant::now()) {
             *self.paused_until.lock() = Some(until);
@@ -50,6 +52,8 @@ impl WriteThrottle {
         let mut paid_at = self.paid_at.lock();
         let due =
             now.max(paid_at.unwrap_or(now)) + Duration::from_secs_f64(bytes as f64 / bytes_per_s as f64);
+
+        // Cap the debt, so that no pause exceeds `WRITE_PAUSE_MAX` and slowed writes do not time out.
         *paid_at = Some(due.min(now + WRITE_BURST + WRITE_PAUSE_MAX));
     }
 }

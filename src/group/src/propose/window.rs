@@ -19,6 +19,7 @@ use crate::limits::{FULL_PROPOSALS_IN_FLIGHT_MAX, PROPOSALS_IN_FLIGHT_MAX};
 #[derive(Debug, Default)]
 pub(super) struct Window {
     in_flight: Mutex<Size>,
+    /// Notified when an entry is no longer in flight.
     shrunk: Notify,
 }
 
@@ -62,6 +63,9 @@ impl Window {
         loop {
             let Size { entries, commands, bytes } = *self.in_flight.lock();
             let is_full = || BatchBuilder::is_full_at(commands, bytes + entries * generated_bytes());
+
+            // The first two entries may have any size. Further ones are admitted only while all entries in
+            // flight together are smaller than one full entry.
             if entries < FULL_PROPOSALS_IN_FLIGHT_MAX || entries < PROPOSALS_IN_FLIGHT_MAX && !is_full() {
                 return;
             }

@@ -24,14 +24,15 @@ use crate::limits::{FOLLOWER_APPLY_WAIT_MAX, READ_INDEX_WAIT_MAX};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndexRequest {
     proof: LeadershipProof,
-    /// The positions of the keys that the follower has read since its last request. The leader needs them to
-    /// select eviction victims.
+    /// The positions (hashes) of the keys that the follower has read since its last request. The leader
+    /// needs them to select eviction victims.
     read_positions: Vec<u64>,
 }
 
 /// A committed entry that covers every write acknowledged before the request was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIndex {
+    /// The term and the node of the leader that created the entry.
     term: u64,
     node_id: NodeId,
     /// The index of the entry.
@@ -48,7 +49,8 @@ impl ReadIndex {
 
 impl ReadIndexRequest {
     /// Creates a request to `leader` that serves the reads that began before this call. `replica` is this
-    /// node's replica of the group, if it has one.
+    /// node's replica of the group, if it has one. With `is_lease`, the leader may rely on its lease
+    /// instead of asking a quorum.
     pub fn new(replica: Option<&Reads>, leader: NodeId, is_lease: bool) -> Self {
         let proof = match replica.and_then(|replica| replica.follows(leader)) {
             _ if is_lease => LeadershipProof::Lease,
@@ -85,8 +87,9 @@ impl Reads {
     pub fn learn_commit(&self, read_index: &ReadIndex) {
         let committed = read_index.log_id();
         let LeaderId { term, node_id } = committed.leader_id;
-        // Do this only if an entry of the same leader has been applied already. The first appends of a new
-        // leader must pass the divergence check of `Inbound`, which this heartbeat bypasses.
+        // Do this only if an entry of the same leader has been applied already. `Inbound` must check that
+        // the first appends of a new leader do not contradict this replica's committed entries, and this
+        // heartbeat bypasses that check.
         let is_next = |last: LogId| last.leader_id == committed.leader_id && last.index < committed.index;
         if node_id == self.node || !self.leadership.progress.last().is_some_and(is_next) {
             return;

@@ -57,8 +57,8 @@ pub enum ReadIndexError {
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader: {0}")]
     NoQuorum(String),
-    /// The read needs a tick (an empty entry that advances group time), and too many writes are already
-    /// waiting.
+    /// The read needs a tick (an empty entry that advances group time, the replicated clock by which keys
+    /// expire), and too many writes are already waiting.
     #[error("too many requests are waiting in the group's proposal queue; retry later")]
     QueueFull,
 }
@@ -83,14 +83,19 @@ pub struct Reads {
     leadership: Leadership,
     batcher: Batcher,
     status: Arc<ReplicaStatus>,
+    /// The queues for contended keys, in which a read can make new transactions wait so that it does not
+    /// starve.
     latches: Arc<ReplicaLatches>,
     /// The reads that wait for a read round to begin, batched by whether a lease is sufficient for them.
     batches: Batches<bool, ReadIndexResult>,
     rounds: Arc<ReadRounds>,
+    /// The vote and the membership that this replica has passed to its log. They may be newer than
+    /// openraft's metrics.
     pub(crate) published: Arc<PublishedState>,
     /// The majority that confirmed the last read round. The next read round queries these voters first.
     quickest: Mutex<BTreeSet<NodeId>>,
     leader_lease: LeaderLease,
+    /// Is told the latency of each read round, so that it can slow snapshot transfers that delay clients.
     snapshot_throttle: Arc<SnapshotThrottle>,
     /// When the newest read round began whose index this replica has applied, in ms of the boot clock,
     /// which also counts the time for which the machine is suspended. The stored value is that time plus
@@ -159,6 +164,9 @@ impl Reads {
 
     async fn read_index_by(&self, lease: bool, queries: &VoteQueries) -> ReadIndexResult {
         self.read_index_requests.fetch_add(1, Ordering::Relaxed);
+
+        // An `async` write is acknowledged before its commit, so the read index covers it only after this
+        // wait.
         self.batcher.async_writes.await_settled().await;
         #[cfg(feature = "mutants")]
         if let Some(index) =
@@ -255,6 +263,10 @@ impl Reads {
         Some(LeaderView { leader, membership, index })
     }
 
+    /// Returns a read index by the lease if that is still valid, and otherwise renews the lease with
+    /// heartbeats. Voters promise leases only if the appends request them, which they do after a lease
+    /// read. `promised` is the shortest of the recent promises, and `read_age` reduces it to allow for
+    /// clock drift.
     async fn renew_lease(&self) -> ReadIndexResult {
         let (raft, LeaderLease { lease, demand, suspend_detector }) =
             (&self.leadership.raft, &self.leader_lease);
@@ -282,6 +294,7 @@ impl Reads {
         Ok(index)
     }
 
+    /// Returns this replica's leadership once it has applied all entries of earlier terms.
     async fn established(&self) -> Result<LeaderId, ReadIndexError> {
         let leader = if mutant!(ReadBeforeApplied) {
             self.leadership.current()
@@ -370,6 +383,8 @@ impl Reads {
             return Ok(());
         }
         if is_lease && self.leads_by_lease() {
+            // The lease is valid, but a follower may already have served a commit that is not applied here
+            // yet.
             let announced = self.leader_lease.demand.announced_commit();
             return Box::pin(self.within(deadline, self.applied(announced))).await;
         }
@@ -443,7 +458,8 @@ impl Reads {
         result.unwrap_or_else(|_| Err(ReadIndexError::NoQuorum("the read timed out".into())))
     }
 
-    /// Returns the leader or candidate of this replica's newest vote, unless the replica is out of service.
+    /// Returns the leader or candidate of this replica's newest vote, unless the replica is out of service
+    /// because it has committed entries that its group has lost.
     fn vote(&self) -> Option<LeaderId> {
         self.published.vote().filter(|_| !self.leadership.divergence.has_diverged())
     }

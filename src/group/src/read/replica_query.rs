@@ -6,6 +6,8 @@
 //! transaction has prepared a write to it (a write intent). A key is *due* if its expiry time has passed by
 //! the leader's clock, but no log entry has advanced group time that far yet. The leader then proposes a
 //! *tick*, an entry without commands.
+//! *Group time* is the group's replicated clock, which advances only with log entries and alone expires
+//! keys.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +73,8 @@ impl<K: Borrow<Key>> GroupQuery<K> {
     }
 }
 
-/// The namespace epochs of the state that a query has read.
+/// The namespace epochs of the state that a query has read. Each change to a namespace has an increasing
+/// number, its epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReadEpochs {
     /// The epoch of the last change to any namespace.
@@ -86,7 +89,7 @@ pub struct ReadEpochs {
 pub struct QueryResult {
     /// The group time, in ms.
     pub time_ms: u64,
-    /// The position of the state in the group's history.
+    /// The position of the state in the group's history: the value of the counter that numbers its writes.
     pub revision: Revision,
     /// The revision of the last cross-group commit.
     pub last_commit: Revision,
@@ -185,9 +188,11 @@ impl Reads {
             return Vec::new();
         }
         if proof.is_none() {
+            // A replica that serves stale reads needs to learn of commits promptly.
             self.leadership.applied.commit_demand.record_read();
         }
 
+        // A stale read uses group time alone, so it ignores the leader's clock.
         let now_ms = proof.map_or(0, |_| self.leadership.now_ms());
         let map = self.leadership.map.read();
         if map.namespaces().epochs.latest() != namespace_epoch {
@@ -336,6 +341,7 @@ impl Reads {
     }
 
     /// Reads keys, and records the hits in the key statistics and, for eviction, in the access frequencies.
+    /// A preview, as the web console shows it, is not recorded.
     #[inline]
     fn look_up<R: KeyRead>(&self, map: &TtlMap, reads: &[R], mut on_result: impl FnMut(&mut Lookup) -> bool) {
         self.lookups.fetch_add(reads.len() as u64, Ordering::Relaxed);
@@ -375,6 +381,7 @@ impl Reads {
 
     /// Returns whether this replica's lease proves that its map contains every write acknowledged before the
     /// call.
+    /// Followers may already serve the last commit that was announced to them, so that must be applied too.
     pub(crate) fn can_read_by_lease(&self) -> bool {
         self.leads_by_lease()
             && self.leadership.progress.index() >= Some(self.leader_lease.demand.announced_commit())

@@ -52,6 +52,7 @@ impl ReadRounds {
     }
 
     async fn run(self: Arc<Self>, first: Round) {
+        // Give further reads and read rounds the chance to join before the batches are closed.
         first.execution.gather().await;
         let leadership = &first.reads.leadership;
         let mut queries = VoteQueries::new(leadership.transport.clone(), leadership.lease(), Vec::new());
@@ -72,6 +73,7 @@ impl ReadRounds {
 }
 
 impl Round {
+    /// Stops further reads from joining. Returns whether a lease is sufficient, and the batch's deadline.
     fn close(&mut self) -> (bool, Instant) {
         mutant!(JoinRunningRound => {
             let deadline = Instant::now() + crate::limits::READ_ATTEMPT_MAX;

@@ -33,6 +33,8 @@ type AppendRequest = AppendEntriesRequest<TypeConfig>;
 pub(crate) struct CommitPiggyback {
     /// The index of the newest entry in the log.
     submitted: watch::Receiver<u64>,
+    /// Whether the follower has reported that it needs to learn of commits promptly, for example for a
+    /// watch.
     awaits_commits: watch::Receiver<bool>,
     heartbeat: Duration,
     /// Kept between pauses, because extending a timer is far cheaper than registering one.
@@ -109,6 +111,8 @@ impl CommitPiggyback {
         *self.awaits_commits.borrow_and_update() || self.role_entry.is_some()
     }
 
+    /// Replaces the request's commit index with the last one sent, if the follower can wait for the new
+    /// one.
     fn defer_commit(&mut self, request: &mut AppendRequest) {
         // openraft never sends the same commit index twice, so it may be withheld only if a later one will
         // follow. That is the case if the request contains an entry that is not committed yet.

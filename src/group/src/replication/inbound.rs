@@ -1,8 +1,9 @@
 //! Inbound Raft RPCs of one replica.
 //!
-//! Appends keep their arrival order and are pipelined: Raft receives the next one while earlier ones wait for
-//! the disk. [`VoteHoldOff`] and [`Election`] can make the replica reject votes. The latter also permits
-//! votes that openraft would reject because of a lease that was never requested.
+//! Appends keep their arrival order and are pipelined: Raft receives the next one while earlier ones wait
+//! for the disk. [`VoteHoldOff`] (the wait after a restart, until any forgotten lease has ended) and
+//! [`Election`] can make the replica reject votes. The latter also permits votes that openraft would reject
+//! because of a lease that was never requested.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,7 @@ use crate::{election, metrics_of, wire};
 struct QueuedAppend {
     request: AppendEntriesRequest<TypeConfig>,
     header: AppendHeader,
+    /// The leader's clock, from which this follower estimates the group's time.
     clock: Option<ClockReading>,
     responder: Responder,
 }
@@ -44,6 +46,7 @@ pub(crate) struct Inbound {
     pub(crate) election: Election,
     appends: mpsc::Sender<QueuedAppend>,
     last_append: Arc<Mutex<Option<LastAppend>>>,
+    /// Refuses pre-votes while a blocked event loop explains the leader's silence.
     pre_votes: PreVoteFilter,
 }
 
@@ -81,6 +84,8 @@ impl Inbound {
                     detach(entry);
                 }
                 self.record_append(&request, header);
+
+                // No lease can be promised while a vote is pending, so the append is dropped.
                 if header.lease && !self.election.promises.promise() {
                     return Ok(());
                 }
@@ -144,6 +149,8 @@ impl Inbound {
     fn vote(&self, mut request: VoteRequest<TypeConfig>, responder: Responder, pre: bool) {
         let raft = self.leadership.raft.clone();
         let is_transfer = request.leadership_transfer_from.is_some();
+
+        // A leadership transfer overrides leases, so the hold-off does not apply to it.
         if (self.vote_hold_off.is_active() && !is_transfer)
             || !self.election.may_vote_for(request.last_log_id)
             || (pre && self.pre_votes.suppresses(&request))
@@ -164,6 +171,7 @@ impl Inbound {
         });
     }
 
+    /// Tells a node that considers a fast failover whether this replica would vote for it.
     fn poll(&self, poll: Poll, responder: Responder) {
         let election = self.election.clone();
         task::spawn(async move {
@@ -172,6 +180,7 @@ impl Inbound {
     }
 
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>, responder: Responder) {
+        // A replica that has lost or cleared entries must not become leader before it has them again.
         if !self.election.is_log_complete() {
             return;
         }
@@ -189,6 +198,8 @@ fn respond(responder: Responder, yes: bool) {
     responder.send(Bytes::from_static(if yes { &election::YES } else { &election::NO }));
 }
 
+/// Passes the queued appends to Raft. Each response also states whether this replica needs to learn of
+/// commits promptly, and how long its lease promise lasts, in ms.
 async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mpsc::Receiver<QueuedAppend>) {
     let promised_ms = promised.as_millis() as u64;
     let mut pipeline = Pipeline::new();
@@ -198,6 +209,7 @@ async fn apply_appends(leadership: Leadership, promised: Duration, mut queue: mp
             biased;
             next = queue.recv(), if pipeline.len() < APPENDS_QUEUED_MAX => match next {
                 Some(QueuedAppend { request, header, clock, responder }) => {
+                    // An append that contradicts this replica's committed entries gets no response.
                     if leadership.diverges_from(&request, header.first_index).await {
                         continue;
                     }

@@ -103,7 +103,7 @@ pub struct PeerAppends {
 }
 
 impl AppendTimes {
-    /// Creates the state of a node with this plan.
+    /// Creates the state of a node, with the limit on bytes in flight that `plan` sets.
     pub fn new(plan: &MemoryPlan) -> Self {
         Self { followers: Mutex::default(), bytes_in_flight_max: plan.append_bytes as usize }
     }
@@ -136,14 +136,21 @@ pub(crate) struct GroupNetwork {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) transport: Transport,
+    /// The snapshot that is being sent, which is retained together with the log after it.
     pub(crate) outgoing: Arc<OutgoingSnapshot>,
     pub(crate) throttle: Arc<SnapshotThrottle>,
     pub(crate) appends: Arc<AppendTimes>,
+    /// Tracks whether appends request a lease, and for how long the voters promise one.
     pub(crate) demand: Arc<LeaseDemand>,
+    /// Tracks the recovery from a power loss, in which unsynced entries may have been lost.
     pub(crate) recovery: Arc<Recovery>,
+    /// The elections that this replica started itself. openraft flags them as leadership transfers, which
+    /// would override leases, so the flag is cleared before sending.
     pub(crate) own_campaigns: Arc<OwnCampaigns>,
+    /// Suppresses pre-votes while a blocked event loop explains the leader's silence.
     pub(crate) pre_votes: PreVoteFilter,
     pub(crate) applied: Arc<AppliedState>,
+    /// Whether this leader has been unable to commit for a while, which its appends report.
     pub(crate) quorum_loss: Arc<QuorumLoss>,
     /// The index of the newest entry in this replica's log.
     pub(crate) submitted: watch::Receiver<u64>,
@@ -205,6 +212,7 @@ impl GroupClient {
             first_index: self.network.applied.first_index_of(leader),
         };
         if let Some(committed) = request.leader_commit {
+            // The follower may serve this commit at once, so the leader's reads must cover it from now on.
             self.network.demand.announce_commit(committed.index);
         }
         let body = wire::body(self.network.group, |out| {
@@ -309,6 +317,8 @@ impl RaftNetworkV2<TypeConfig> for GroupClient {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         let request = self.network.own_campaigns.clear_transfer_flag(request);
         let put = |out: &mut Vec<u8>| messages::put_vote_request(out, &request);
+
+        // The response has an extra byte only if the voter reports that a majority may have lost entries.
         let read = |input: &mut Decoder| {
             Ok((messages::vote_response(input)?, input.remaining() > 0 && input.bool()?))
         };

@@ -6,6 +6,7 @@
 //! is discarded without a trace when another snapshot is offered, a chunk fails validation, or the receiver
 //! stops. The replica loads the snapshot's state before openraft installs it
 //! ([`raft_store::LiveInstall`]).
+//! A snapshot goes either to a running replica that lags, or to a closed one that repairs its own snapshot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -109,6 +110,7 @@ enum StreamContent {
 }
 
 impl StreamContent {
+    /// Returns the index of the next chunk that is needed, which is the number received so far.
     fn next(&self) -> u32 {
         match self {
             Self::Partial(writer) => writer.chunks(),
@@ -135,7 +137,9 @@ struct ReceiveWorker {
     group: GroupId,
     store: SnapshotStore,
     to: Destination,
+    /// How long a stream is kept without any message.
     kept_for: Duration,
+    /// The number of the newest stream.
     last_stream: u32,
     stream: Option<SnapshotStream>,
 }
@@ -193,6 +197,7 @@ impl ReceiveWorker {
         );
         self.stream = Some(SnapshotStream { number, offer, content });
 
+        // The response is the stream's number, and the chunk with which the sender must continue.
         Ok(wire::encode(|out| {
             put_u32(out, number);
             put_u32(out, next);
@@ -213,6 +218,7 @@ impl ReceiveWorker {
         Ok(Bytes::new())
     }
 
+    /// Installs the complete snapshot, and responds with this replica's vote. `vote` is the sender's.
     async fn end(&mut self, number: u32, vote: Vote) -> anyhow::Result<Bytes> {
         let stream = self.stream(number)?;
         let next = stream.content.next();

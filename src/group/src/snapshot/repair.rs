@@ -21,6 +21,7 @@
 //! - No promise is forgotten, because the vote only grows. It is raised to the leadership that created entry
 //!   `S`, if that is newer. That leadership was won, and a message from its leader would have raised the vote
 //!   in the same way. After opening, the voter observes its vote hold-off as usual.
+//!   That is the wait after a restart, until any lease that it may have promised has ended.
 //!
 //! **Invalid snapshots.** A snapshot with correct checksums that does not load is treated alike, but it may
 //! be the only copy of the data. So it is replaced only by a complete snapshot that has passed validation. If
@@ -64,6 +65,7 @@ pub struct NeedsSnapshot {
     pub(crate) why: String,
 }
 
+/// Fails with [`NeedsSnapshot`] if the log has purged entries that no local snapshot covers.
 pub(crate) fn check_snapshot_covers_purge(
     group: GroupId,
     log: &SharedLog,

@@ -42,6 +42,7 @@ pub(crate) struct SnapshotSender {
     pub(crate) node: NodeId,
     pub(crate) target: NodeId,
     pub(crate) transport: Transport,
+    /// Retains the snapshot and the log after it during the transfer, and tracks the progress.
     pub(crate) outgoing: Arc<OutgoingSnapshot>,
     pub(crate) throttle: Arc<SnapshotThrottle>,
 }
@@ -117,6 +118,7 @@ impl SnapshotSender {
     async fn send_chunk(&self, stream: u32, read: Result<Chunk, SendError>) -> Result<(), SendError> {
         let Chunk { index, frame, share } = read?;
         let put = |out: &mut Vec<u8>| {
+            // The stream number and the chunk index take 4 bytes each.
             out.reserve_exact(8 + frame.len());
             put_u32(out, stream);
             put_u32(out, index);

@@ -26,6 +26,7 @@ const USUAL_LATENCY_DIVISOR: u32 = 8;
 pub struct SnapshotThrottle {
     /// Locked by the stream that is reading a chunk, or waiting until that chunk may be sent.
     pub(super) reading: AsyncMutex<()>,
+    /// One permit for each byte of the chunks that are sent and not yet acknowledged.
     pub(super) in_flight: Arc<Semaphore>,
     state: Mutex<ThrottleState>,
     /// The total duration of this period's commits and read rounds, in µs. `rounds` is their number.
@@ -72,6 +73,8 @@ impl SnapshotThrottle {
     pub fn adapt(&self, period: Duration, log_bytes: u64, bytes_per_s_max: u64) {
         let latency = self.latency_us.swap(0, Relaxed).checked_div(self.rounds.swap(0, Relaxed));
         let per_second = |bytes: u64| (bytes as f64 / period.as_secs_f64()) as u64;
+
+        // Writes add to what the receiver lacks, so the rate stays above a multiple of their rate.
         let floor =
             SNAPSHOT_RATE_FLOOR.max(per_second(log_bytes).saturating_mul(SNAPSHOT_RATE_WRITES_FACTOR));
         let mut state = self.state.lock();
@@ -96,6 +99,10 @@ impl SnapshotThrottle {
 }
 
 impl ThrottleState {
+    /// Returns the next period's rate, before its limits apply. `achieved` is the last period's rate, and
+    /// `floor` the lowest allowed, in bytes per second. Without a transfer, the rate is reset. It halves if
+    /// the latency exceeds twice the usual one plus a tolerance, and otherwise grows to 1.5 times what was
+    /// used.
     fn wanted_rate(&mut self, achieved: u64, floor: u64, latency: Option<Duration>) -> u64 {
         let mut suffers = false;
         if let Some(latency) = latency {

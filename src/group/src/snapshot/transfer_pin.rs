@@ -30,9 +30,11 @@ pub(crate) fn install_timeout(chunks: u32) -> Duration {
 /// How much of a snapshot one follower has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamProgress {
+    /// The last log index that the snapshot covers.
     pub(crate) last_index: u64,
     pub(crate) sent_chunks: u32,
     pub(crate) chunks: u32,
+    /// The size of the whole snapshot.
     pub(crate) bytes: u64,
 }
 
@@ -82,6 +84,7 @@ struct OutgoingState {
     /// The last index that was purged or whose purge was requested. openraft may purge later, but no longer
     /// sends entries up to that index.
     purged_upto: u64,
+    /// The progress of the current attempt for each follower. It ends when its `OpenStream` is dropped.
     streams: BTreeMap<NodeId, Weak<Mutex<StreamProgress>>>,
 }
 

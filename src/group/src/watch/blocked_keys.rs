@@ -42,16 +42,18 @@ pub struct WaitingTime {
 #[derive(Debug, Default)]
 pub(crate) struct BlockedKeyTable {
     keys: Mutex<BTreeMap<Key, BlockedKey>>,
+    /// Whether `keys` is not empty. The client that sets it starts the task that serves the waiters.
     has_keys: AtomicBool,
     /// Notified when a key on which clients are blocked may have changed.
     changed: Notify,
+    /// The source of the tie-breaking ids in queue positions.
     last_id: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct BlockedKey {
     clients: BTreeMap<QueuePosition, KeyWaiter>,
-    /// The key's version and the time at the last wake-up.
+    /// The key's version and the time at the last wake-up. The version grows with every write to the key.
     last_wakeup: Option<(u64, Instant)>,
     /// An estimate of the number of woken clients that have yet to pop.
     woken: usize,
@@ -74,6 +76,7 @@ struct CollectionState {
 }
 
 impl BlockedKeyTable {
+    /// Is called after log entries were applied, which may have changed a blocked key.
     pub(crate) fn on_applied(&self) {
         if self.has_keys.load(Ordering::Acquire) {
             self.changed.notify_one();
@@ -122,6 +125,7 @@ impl BlockedKeyTable {
 }
 
 impl BlockedKey {
+    /// Lets the next waiter be woken although the key has not changed.
     fn forget_wakeup(&mut self) {
         // The waiters of a stream do not wait for each other.
         if !self.was_stream {
@@ -218,6 +222,9 @@ impl Drop for WaitingClient<'_> {
         let mut keys = self.blocked.keys.lock();
         for key in self.keys {
             let Some(blocked) = keys.get_mut(key) else { continue };
+
+            // Waking a client removes it from the queue. If it leaves without acting on that, the next one
+            // is woken.
             let was_woken = blocked.clients.remove(&self.position).is_none();
             if was_woken && !self.is_awake {
                 blocked.forget_wakeup();

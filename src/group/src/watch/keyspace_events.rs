@@ -31,6 +31,7 @@ pub struct KeyEventFeed {
     bytes_max: usize,
     is_enabled: AtomicBool,
     waiting: Mutex<Vec<EntryEvents>>,
+    /// The size of the events in `waiting`.
     bytes: AtomicUsize,
     arrived: Notify,
 }
@@ -42,7 +43,7 @@ impl Default for KeyEventFeed {
 }
 
 impl KeyEventFeed {
-    /// Creates the queue of a node with this plan.
+    /// Creates the queue of a node, with the size limit that `plan` sets.
     pub fn new(plan: &MemoryPlan) -> Self {
         Self {
             bytes_max: plan.backlog_bytes as usize,

@@ -3,6 +3,8 @@
 //! Every replica keeps one, since all apply the same log, so a watcher can resume on any node, even after a
 //! failover. A position identifies a log entry and one of its changes, and means the same on every replica.
 //! Changes replayed at startup or installed from a snapshot are not buffered.
+//! The oldest changes are dropped (*compacted*) when the buffer is full. A *revision* is the value of the
+//! counter that numbers the group's writes (its `version`) when a change became visible.
 
 pub(crate) mod blocked_keys;
 pub(crate) mod keyspace_events;
@@ -160,7 +162,7 @@ impl Default for ChangeNotifier {
 }
 
 impl ChangeNotifier {
-    /// Creates the state of a node with this plan.
+    /// Creates the state of a node, with the memory limit that `plan` sets.
     pub fn new(plan: &MemoryPlan) -> Self {
         Self { bytes_max: plan.change_bytes as usize, groups: AtomicUsize::new(0), changed: Notify::new() }
     }
@@ -182,6 +184,7 @@ pub(crate) struct ChangeBuffer {
 struct BufferedChanges {
     /// The index of the next entry. All changes between `compacted` and that entry are buffered.
     next: u64,
+    /// The position up to which changes are no longer available.
     compacted: ChangePosition,
     changes: VecDeque<(ChangePosition, ChangeRecord)>,
     bytes: usize,
@@ -210,10 +213,14 @@ impl ChangeBuffer {
         Self { shared, buffer: Mutex::default() }
     }
 
+    /// Buffers the changes of an applied entry. `index` is shifted as `ChangePosition::index_of` describes.
     pub(crate) fn add(&self, index: u64, changes: Vec<ChangeRecord>) {
         let share = self.shared.bytes_max / self.shared.groups.load(Relaxed).max(1);
         let has_changes = !changes.is_empty();
         let mut buffer = self.buffer.lock();
+
+        // Entries were skipped, for example by a snapshot, so everything before this one counts as
+        // compacted.
         if index != buffer.next {
             *buffer = BufferedChanges { compacted: before(index), ..BufferedChanges::default() };
         }
@@ -249,6 +256,8 @@ impl ChangeBuffer {
         }
 
         let buffer = self.buffer.lock();
+
+        // The last applied entry is not buffered: it was replayed at startup or came in a snapshot.
         if buffer.next <= applied {
             return None;
         }
