@@ -77,6 +77,8 @@ impl Decimal {
         let exponent = self.exponent.min(other.exponent);
         self.extend_to(exponent);
         other.extend_to(exponent);
+
+        // The additional digit is for a carry.
         let len = self.digits.len().max(other.digits.len()) + 1;
         self.pad(len);
         other.pad(len);
@@ -136,6 +138,7 @@ impl Decimal {
         self.exponent -= zeros;
     }
 
+    /// Prepends zeros until there are at least `len` digits.
     fn pad(&mut self, len: usize) {
         let zeros = len.saturating_sub(self.digits.len());
         self.digits.splice(..0, std::iter::repeat_n(0, zeros));

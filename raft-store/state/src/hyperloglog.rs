@@ -22,6 +22,7 @@ const HEADER_BYTES: usize = 16;
 /// The dense encoding: 6 bits per register.
 const DENSE: u8 = 0;
 const DENSE_BYTES: usize = REGISTERS / 4 * 3;
+/// The sparse encoding: runs of equal registers; see `from_sparse`.
 const SPARSE: u8 = 1;
 /// A value switches to the dense encoding above this size, or when a register exceeds `SPARSE_REGISTER_MAX`.
 const SPARSE_BYTES_MAX: usize = 3000;
@@ -128,6 +129,7 @@ fn add_to_dense(value: &[u8], hashes: &[u64]) -> Option<Vec<u8>> {
 
 /// Returns the register that an element's hash selects, and the element's rank.
 pub(crate) fn index_and_rank(hash: u64) -> (usize, u8) {
+    // The added bit limits the rank if all other bits are zero.
     let rank = (hash >> INDEX_BITS | 1 << RANK_BITS).trailing_zeros() as u8 + 1;
     ((hash % REGISTERS as u64) as usize, rank)
 }

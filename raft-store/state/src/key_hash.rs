@@ -92,8 +92,8 @@ impl<'a> From<&'a Key> for KeyRef<'a> {
 
 pub(crate) fn hash_of(key: KeyRef<'_>) -> KeyHash {
     let hash = (siphash13(key.namespace.into(), key.user_key) >> 32) as u32;
-    // Tests have few keys, so weaken the hash to provoke collisions, both of the whole hash and of the
-    // upper 16 bits that pages store.
+    // Tests have few keys, so weaken the hash to provoke collisions, both of the whole hash and of its
+    // upper 16 bits, by which the map first searches for a key.
     if cfg!(test) { hash & 0xc000_0003 } else { hash }
 }
 

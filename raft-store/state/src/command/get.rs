@@ -31,12 +31,15 @@ impl ReplicatedCommand for Get {
         [Some((&self.key, Access::Reads)), None]
     }
 
-    /// The reply size is unknown in advance. The budget of the log entry limits it.
+    /// The reply size is unknown in advance, so only the arguments count. The log entry's budget, which
+    /// caps the bytes that its commands return, limits the reply instead.
     fn bytes(&self) -> usize {
         if let ValuePart::Call(call) = &self.part { call.bytes() } else { 0 }
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // The reply budget (the bytes that the reply may still use) is cloned, because `found` borrows the
+        // map.
         let mut budget = map.budget.clone();
         let Some(found) = map.admit(KeyLocation::of(&self.key), Condition::None)? else {
             return Ok(Reply::Found(None));

@@ -54,7 +54,7 @@ impl ReplicatedCommand for PfAdd {
     }
 
     fn bytes(&self) -> usize {
-        // A hash is encoded as a varint.
+        // A hash is encoded as a varint, which takes at most 10 bytes.
         self.hashes.len() * 10
     }
 
@@ -101,6 +101,9 @@ impl ReplicatedCommand for PfMerge {
     }
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
+        // Count the work, which is the stored bytes to process, before any is done, so that too many
+        // sources are rejected at once. A HyperLogLog is decoded into one byte per register, and a missing
+        // key has a small fixed cost.
         for key in &self.from {
             let exists = map.admit(KeyLocation::of(key), Condition::None)?.is_some();
             let work_bytes =
@@ -118,6 +121,9 @@ impl ReplicatedCommand for PfMerge {
         let current = map.admit_string(at, Condition::None)?;
         let after = merged.encode();
         let changed = iter::once(0..after.len());
+
+        // The request supplied 0 bytes of the value, so all of its growth is charged to the command's
+        // budget.
         ValueEdit::replacing(current, after, self.len_max)?
             .write(map, at, 0, changed, |_| ())
             .map(Reply::Written)

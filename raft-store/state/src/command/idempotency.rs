@@ -55,6 +55,8 @@ impl Idempotent {
         commands.all(|command| matches!(command, Command::Delete(_) | Command::ReleaseLock(_)))
     }
 
+    /// Returns whether the record may use the reserved part of the memory budget. Besides the requests of
+    /// `only_deletes`, the renewal of a lock may.
     fn uses_reserve(&self, map: &TtlMap) -> bool {
         match &self.branch.then[..] {
             [Command::AcquireLock(lock)] => lock.is_renewal(map),
@@ -77,6 +79,7 @@ impl Idempotent {
     fn is_final(&self, result: &Reply) -> bool {
         let is_transient = |reply: &Reply| match reply {
             Reply::Rejected(rejection) => rejection.is_transient(),
+            // `AcquireLock` replies with `Found` if another owner has the lock.
             Reply::Found(_) => self.waits_for_lock,
             _ => false,
         };
@@ -145,8 +148,8 @@ pub struct StoreResult {
     pub uses_reserve: bool,
     /// The result without the replies of this share. See [`super::IdempotencyRecord::result`].
     pub result: Box<Reply>,
-    /// The time of the execution in ms, on the same clock as the times in `result`. `None` means this
-    /// group's current time.
+    /// The time of the execution in ms, on the same clock as the times in `result`. `None` means the
+    /// current group time, which is this group's replicated clock.
     pub time_ms: Option<u64>,
     /// Where the replies to the other commands of this share belong in `result`, in ascending order.
     pub positions: Vec<usize>,
@@ -167,6 +170,8 @@ impl StoreResult {
         let mut completed = Self { positions: Vec::new(), ..self.clone() };
 
         if let Reply::Branched { replies, .. } = &mut *completed.result {
+            // Each group has its own clock, so the times in this share's replies are converted to that of
+            // `result`.
             let by_ms = self.time_ms.unwrap_or(now_ms).wrapping_sub(now_ms).cast_signed();
             for (&position, reply) in self.positions.iter().zip(own) {
                 replies.insert(position.min(replies.len()), reply.clone().shifted(by_ms));

@@ -26,9 +26,10 @@ pub struct IdempotentRequest {
     pub record_key: Key,
     /// A digest of what the client has sent, to detect that an idempotency key is used for another request.
     pub digest: [u8; 16],
-    /// The cluster time at which the request stops being valid, in ms, if the client has stated one.
+    /// When the request stops being valid, if the client has stated that. It is in ms of cluster time,
+    /// which is the replicated clock of the meta group (the group that stores the cluster's metadata).
     pub valid_until_ms: Option<u64>,
-    /// How long a new record is kept, in ms of group time.
+    /// How long a new record is kept, in ms of group time, which is the replicated clock of this group.
     pub ttl_ms: u64,
     /// The memory that all idempotency records of the group may use, in bytes.
     pub budget_bytes: u64,
@@ -85,15 +86,16 @@ impl IdempotentRequest {
     pub(super) fn replay(&self, map: &mut TtlMap) -> Result<Option<Reply>, Rejection> {
         let Some(record) = self.find(map)? else { return Ok(None) };
 
-        // The record's size counts towards the log entry's budget. The error is ignored, because a stored
-        // result is returned even if it exceeds the budget.
+        // The record's size is charged to this command's reply budget, which limits the bytes that it
+        // returns. The error is ignored, because a stored result is returned even if it exceeds the budget.
         let _ = map.budget.charge(record.len());
         Ok(Some(self.reply_from(record)))
     }
 
     /// Returns the value that is stored under the record's key.
     pub(super) fn find(&self, map: &TtlMap) -> Result<Option<Bytes>, Rejection> {
-        // Another copy of the request is committing its record in a cross-group transaction.
+        // A lock means that another copy of the request is committing its record in a cross-group
+        // transaction.
         if map.txns.is_locked(&self.record_key) {
             return Err(Rejection::Locked);
         }
@@ -123,6 +125,7 @@ impl IdempotentRequest {
     /// result is too large, the record contains `Rejection::ResultNotStored` instead, and the result itself
     /// is returned.
     pub(super) fn store(&self, time_ms: u64, result: Reply, map: &mut TtlMap) -> Reply {
+        // `mutant!` marks a seeded bug, which is active only in tests that must detect it.
         mutant!(SkipDeduplication => return Reply::Stored(self.encode(time_ms, &result)));
         mutant!(UnstoredRefusal => if is_refusal(&result) { return Reply::Stored(self.encode(time_ms, &result)) });
 
@@ -143,6 +146,7 @@ impl IdempotentRequest {
 
     /// Encodes a record. It begins with `valid_until_ms`, which the keyspace reads when the record expires.
     pub(crate) fn encode(&self, time_ms: u64, result: &Reply) -> Bytes {
+        // 64 bytes are an estimate for everything besides the data of the result.
         let mut record = Vec::with_capacity(64 + result.data_bytes());
         put_u64(&mut record, self.valid_until_ms.unwrap_or(0));
         record.extend_from_slice(&self.digest);

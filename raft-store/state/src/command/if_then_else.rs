@@ -49,6 +49,9 @@ impl ReplicatedCommand for Branch {
         let succeeded =
             self.compared.iter().all(|(key, condition)| map.admit(KeyLocation::of(key), *condition).is_ok());
         let chosen = if succeeded { &self.then } else { &self.otherwise };
+
+        // Work is the number of stored bytes that commands process. It is checked first, because there is
+        // no rollback.
         TxnWork::of(chosen.iter(), |key| map.scan_bytes(key)).check()?;
         Ok(Reply::Branched { succeeded, replies: map.apply_nested(chosen) })
     }

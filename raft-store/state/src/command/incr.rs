@@ -20,8 +20,9 @@ pub struct Incr {
     pub by: i64,
     /// The number that an absent key counts as. If it is `None`, an absent key is rejected as `Missing`.
     pub init: Option<i64>,
-    /// The TTL of a key that the command creates. It gets no jitter, which would shorten the window of a rate
-    /// limiter. With `None`, a new key gets the expiry time of [`Expiry::Default`].
+    /// The TTL of a key that the command creates. It gets no jitter (the namespace's shortening of TTLs by
+    /// varying amounts), which would shorten the window of a rate limiter. With `None`, a new key gets the
+    /// expiry time of [`Expiry::Default`].
     pub ttl_ms: Option<u64>,
     /// The precondition that the key must meet to be incremented.
     pub condition: Condition,

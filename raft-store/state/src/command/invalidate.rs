@@ -63,7 +63,9 @@ impl ReplicatedCommand for Invalidate {
 pub struct ImportInvalidations {
     /// The slots.
     pub slots: SlotSet,
-    /// Each invalidation, with the source group's version when the invalidation was applied.
+    /// Each invalidation, with the source group's version when the invalidation was applied. A version is a
+    /// value of the counter that numbers a group's writes, and an invalidation hides only entries with a
+    /// lower one.
     pub invalidations: Vec<(Invalidation, u64)>,
 }
 
@@ -85,7 +87,8 @@ impl ReplicatedCommand for ImportInvalidations {
 pub struct PurgeInvalidations {
     /// The version of the newest invalidation to purge.
     pub version: u64,
-    /// The epoch of the group's slot ownership at the time of the scan.
+    /// The epoch of the group's slot ownership at the time of the scan. It increases whenever the owned
+    /// slots change.
     pub epoch: u64,
 }
 

@@ -94,7 +94,7 @@ pub struct AcquireLock {
     pub key: Key,
     /// The requesting owner.
     pub owner: String,
-    /// The time to live from now on, in milliseconds of group time.
+    /// The time to live from now on, in milliseconds of group time (the group's replicated clock).
     pub ttl_ms: u64,
 }
 

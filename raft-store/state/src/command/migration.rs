@@ -7,6 +7,10 @@
 //!
 //! Two more commands need no source group: `assign` sets the owned slots, and `import` stores keys from a
 //! backup or another store.
+//!
+//! Unlike a staged key, a *staged value* is a large value that has arrived in chunks, in earlier log
+//! entries. An entry in `keys` may name one by its ID. `with_staged` then substitutes the value, and
+//! applies the resulting command.
 
 use quorate_primitives::codec::{DecodeError, Decoder, put_value};
 use quorate_primitives::slot::{SLOTS, Slot};
@@ -100,9 +104,9 @@ pub struct AcquireSlots {
     pub slots: SlotSet,
     /// The source group's version. All later changes in the destination group get higher versions.
     pub version: u64,
-    /// The source group's namespace epoch. The command is rejected with [`Rejection::Aborted`] if this
-    /// group's epoch differs, because the slots would return to older namespace settings, or miss the
-    /// deletion of a namespace.
+    /// The source group's namespace epoch, which numbers the changes to namespaces. The command is rejected
+    /// with [`Rejection::Aborted`] if this group's epoch differs, because the slots would return to older
+    /// namespace settings, or miss the deletion of a namespace.
     pub namespace_epoch: u64,
     /// The source group's [`TtlMap::expired_requests_until_ms`]. Without it, this group would execute a late
     /// copy of a request whose idempotency record has expired in the source.
@@ -166,13 +170,15 @@ impl CommandCodec for AcquireSlots {
 /// Make the group own exactly these slots, if `epoch` is newer than that of the last assignment.
 ///
 /// Used for a group's initial slots, for its removal, and for recovery after a majority of the nodes was
-/// lost. Otherwise slots move by slot migration ([`ReleaseSlots`]). The entries of
-/// unassigned slots are dropped. A stale assignment is a no-op, so the command is safe to retry. It is
-/// rejected with [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while
-/// a slot migration involves the group.
+/// lost. Otherwise slots move by slot migration ([`ReleaseSlots`]). The entries of unassigned slots are
+/// dropped. A stale assignment is a no-op, so the command is safe to retry. It is rejected with
+/// [`Rejection::Locked`] while a transaction has locked a key in a slot to be dropped, or while a slot
+/// migration involves the group. An assignment with the final epoch is also rejected if it would drop any
+/// slot, or while the group has a prepared transaction or a commit record that other groups may query.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignSlots {
-    /// The epoch of the assignment: 1 for the first one, or [`AssignSlots::LAST`]. A new map has epoch 0.
+    /// The epoch of the assignment: 1 for the first one, or [`AssignSlots::LAST`]. A new map has epoch 0,
+    /// and each change of its slots increases the epoch.
     pub epoch: u64,
     /// The slots that the group owns from now on.
     pub slots: SlotSet,
@@ -202,8 +208,8 @@ impl ReplicatedCommand for AssignSlots {
     }
 }
 
-/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group time
-/// using the wall clock in the log. Expired entries are skipped.
+/// Import entries. The reply is [`Reply::Imported`]. All times are Unix milliseconds, converted to group
+/// time (the group's replicated clock) using the wall clock in the log. Expired entries are not stored.
 ///
 /// Each entry gets a new version, higher than its original one, so a client that remembers a version from
 /// before the backup sees that the key has changed.

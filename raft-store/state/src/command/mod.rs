@@ -2,8 +2,9 @@
 //! with its encoding and its effect on the map. The `commands!` list below generates the `Command` enum
 //! from them, and `CommandBatch` packs commands into a Raft log entry.
 //!
-//! A command is pure data. Its result depends only on the map, the group time and the command itself, so
-//! all replicas that apply the same log reach the same state.
+//! A command is pure data. Its result depends only on the map, the group time (a replicated clock that the
+//! log entries advance) and the command itself, so all replicas that apply the same log reach the same
+//! state.
 //!
 //! The length and media type of a value are validated at apply time, in case the HTTP or Redis layer missed
 //! them, and a violation yields a [`Rejection`]. Every command that can be encoded can therefore be
@@ -172,7 +173,8 @@ commands! {
     Prepare,
     /// Cross-group commit: commit or abort a prepared transaction.
     Finish,
-    /// Cross-group commit: query the state of a transaction, aborting it if it is not prepared.
+    /// Cross-group commit: query the state of a transaction, aborting it if it is not prepared. The sender
+    /// is called a resolver.
     Resolve,
     /// Cross-group commit: abort a prepared transaction, unless a resolver has queried it.
     Abort,
@@ -214,7 +216,8 @@ commands! {
     AcquireLock,
     /// Release a distributed lock.
     ReleaseLock,
-    /// Store the result of a fetch under a fill lease.
+    /// Store a value that a client has fetched under a fill lease, which is the exclusive right to fetch a
+    /// missing key from the cache's origin.
     Fill,
     /// Renew or release a fill lease.
     RenewFillLease,
@@ -224,7 +227,7 @@ commands! {
     SkipVersions,
     /// Mark the log entry after which every replica hashes its state, for a consistency check.
     Verify,
-    /// Settle the outcome of a proposal whose reply was lost.
+    /// Settle the outcome of a proposal (one attempt to execute commands) whose reply was lost.
     Recover,
     /// Commit a transaction on behalf of other nodes, and store their results.
     Delegated,

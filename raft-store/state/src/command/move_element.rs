@@ -88,8 +88,9 @@ impl MoveElement {
         };
         let steps = self.remaining_steps(&reply);
         if steps.len() > 1 {
-            // A rotation charges the budget for the element twice, in the read and in the pop, but the
-            // reply contains it only once. The charge of the read is therefore undone.
+            // A rotation charges the reply budget (the bytes that the reply may use) for the element twice,
+            // in the read and in the pop, but the reply contains it only once. The charge of the read is
+            // therefore undone.
             map.budget = budget;
         }
         for step in steps {
@@ -116,7 +117,8 @@ impl ReplicatedCommand for MoveElement {
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         // The group must own both keys, even if there is no element to move.
         map.admit(KeyLocation::of(&self.to), Condition::None)?;
-        // A rejected command must change nothing, so dry-run all steps on a scratch map first.
+        // A rejected command must change nothing, so first try all steps on a temporary copy of the two
+        // keys.
         map.dry_run(&BTreeSet::from([&self.from, &self.to]), |scratch| self.execute(scratch))?;
         self.execute(map)
     }

@@ -29,7 +29,8 @@ impl MoveMember {
         Reply::Collection(CollectionReply::Int(is_member.into()).encode())
     }
 
-    /// Returns the commands that move the member, given that the source has it.
+    /// Returns the commands that move the member, given that the source has it. There are none if both keys
+    /// are the same.
     pub fn steps(&self) -> impl Iterator<Item = OnCollection> {
         let steps = [("srem", &self.from), ("sadd", &self.to)].into_iter().filter(|_| self.from != self.to);
         steps.filter_map(|(name, key)| {

@@ -65,8 +65,8 @@ impl ReplicatedCommand for ReadGroup {
             map.admit(KeyLocation::of(&stream.key), Condition::None)?;
         }
         if self.streams.len() > 1 {
-            // A rejected command must change nothing, so dry-run it first. The scratch map shares the pages
-            // of the streams.
+            // A rejected command must change nothing, so first try it on a temporary map. That is cheap,
+            // because the map shares the streams' memory copy-on-write.
             let keys = self.streams.iter().map(|stream| &stream.key).collect();
             map.dry_run(&keys, |scratch| self.execute(|stream| stream.apply(scratch)))?;
         }

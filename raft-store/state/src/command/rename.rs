@@ -26,6 +26,7 @@ impl ReplicatedCommand for Rename {
     const NAME: &str = "rename";
 
     fn growth(&self) -> Growth {
+        // No new value is stored, so only a longer key name needs more memory.
         if self.to.as_bytes().len() > self.from.as_bytes().len() { Growth::Metadata } else { Growth::None }
     }
 
@@ -107,7 +108,9 @@ impl ReplicatedCommand for Copy {
         if self.from == self.to || replaced.is_some() && !self.replace {
             return Err(Rejection::ConditionNotMet);
         }
-        // A copy of a collection shares its pages, so it is cheap however large it is.
+        // The copied bytes are charged to the command's budget, so that a short request cannot store
+        // unlimited data. The charge is capped at the size of the largest string: a collection may be
+        // larger, but its copy shares its memory, and is cheap however large it is.
         map.budget.charge(entry.uncompressed_bytes().min(VALUE_BYTES_CEILING))?;
         let value = RecordValue::Owned(entry.value);
         let change = Change::new(&entry.content, value, replaced, entry.expiry_time, map.time_ms());

@@ -20,7 +20,7 @@ pub enum Reply {
     Deleted {
         /// Whether there was anything to delete.
         deleted: bool,
-        /// The group's version when the command was applied.
+        /// The group's version (the counter that numbers its writes) when the command was applied.
         version: u64,
     },
     /// Success without a result: the reply to a command on the group itself, or to a write that is
@@ -48,7 +48,7 @@ pub enum Reply {
     Decided(bool),
     /// The encoded reply of a collection command; see `CollectionReply::decode`.
     Collection(Bytes),
-    /// The group's slot ownership changed. Contains the new epoch.
+    /// The group's slot ownership changed. Contains the new epoch, which counts those changes.
     Reassigned(u64),
     /// The reply to a `Recover`: the encoded [`Replies`] of a proposal that was applied earlier, or the
     /// result that a `Delegated` command has stored for it.
@@ -72,7 +72,8 @@ pub struct Written {
     pub version: u64,
     /// Whether the key was absent before.
     pub created: bool,
-    /// The group time when the key expires (ms), or `None` if it never expires.
+    /// When the key expires, in ms of group time (the group's replicated clock), or `None` if it never
+    /// expires.
     pub expiry_time: Option<u64>,
     /// The new value, for commands that compute one (`Incr`, `IncrFloat`, `AcquireLock`). `Append` returns
     /// only the new length, in `len`.
@@ -125,6 +126,8 @@ impl Reply {
     }
 }
 
+// The first byte of an encoded reply, which identifies its variant. The missing numbers are literals in
+// `put_reply` and `single`.
 const MANY: u8 = 4;
 const BRANCHED: u8 = 8;
 const DECIDED: u8 = 9;

@@ -28,11 +28,15 @@ pub struct Set {
 }
 
 impl Set {
-    /// Returns the change that the command makes to its key at group time `now_ms`. `current` is the
-    /// version and the times of the key's entry, unless the key is absent or expired.
+    /// Returns the change that the command makes to its key at `now_ms`, in group time (the group's
+    /// replicated clock). `current` is the version and the times of the key's entry, unless the key is
+    /// absent or expired.
     pub(crate) fn change(&self, current: Option<Stamp>, expiry_time: Option<u64>, now_ms: u64) -> Change<'_> {
         let change =
             Change::new(&self.content, RecordValue::Borrowed(&self.value), current, expiry_time, now_ms);
+
+        // Clients take locks with `SET NX` and a TTL, so such a key is marked as a probable lock, which is
+        // evicted last.
         Change { is_lock: self.condition == Condition::Absent, ..change }
     }
 
@@ -46,6 +50,8 @@ impl Set {
         keeps_lock: bool,
         map: &mut TtlMap,
     ) -> Result<Reply, Rejection> {
+        // Jitter shortens TTLs so that keys do not all expire at once. A write with a condition on its key
+        // gets none, because the key may be a lock.
         let allows_jitter = matches!(self.condition, Condition::None | Condition::TagsSince(_));
         let expiry = if allows_jitter { self.expiry } else { self.expiry.without_jitter() };
         let expiry_time = map.keyspace.expiry_time(at, expiry, current);
@@ -59,6 +65,8 @@ impl Set {
                 return self.delete(map);
             }
             if self.content.field_expiry_time().is_some() {
+                // The command has TTLs for the hash's fields. Adding the current time converts them to
+                // expiry times.
                 let mut content = self.content.clone();
                 content.shift_field_expiry_times(map.time_ms().cast_signed());
                 return map.write(at, Change { content: &content, ..change }).map(Reply::Written);

@@ -1,4 +1,6 @@
 //! `skip-versions`: advances the version counter past all versions that lost log entries may have assigned.
+//! A group numbers its writes with this counter, and clients compare the numbers to detect that a key has
+//! changed.
 
 use quorate_primitives::mutant;
 use serde::{Deserialize, Serialize};

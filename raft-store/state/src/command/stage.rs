@@ -41,9 +41,9 @@ pub enum StageStart {
         /// memory.
         bytes: u64,
     },
-    /// A whole value of an import or a mirror. Such a sender may stop at any chunk, so the chunks already
-    /// count towards the quota of the key's namespace. A chunk that exceeds the quota is rejected with
-    /// [`Rejection::OverBudget`], and drops the value.
+    /// A whole value of an import, or of a mirror (a process that copies another cluster's changes). Such a
+    /// sender may stop at any chunk, so the chunks already count towards the quota of the key's namespace.
+    /// A chunk that exceeds the quota is rejected with [`Rejection::OverBudget`], and drops the value.
     Imported {
         /// As for [`Self::Value`].
         bytes: u64,

@@ -59,8 +59,8 @@ impl StoreQuery {
         }
     }
 
-    /// Computes the result. The work is charged to the budget in advance, so a query that is too costly
-    /// fails before it has taken any time.
+    /// Computes the result. The work, which is the bytes to process plus a fixed cost per member, is
+    /// charged to the budget in advance, so a query that is too costly fails before it has taken any time.
     pub(crate) fn evaluate(
         &self,
         sources: &[Collection],
@@ -159,6 +159,8 @@ impl ReplicatedCommand for Store {
         } else if replaced.is_some() {
             map.keyspace.delete(at);
         } else {
+            // Deleting an absent key still has an effect: a client that is fetching the key from the
+            // cache's origin may no longer store it.
             map.keyspace.delete_absent(at);
         }
         Ok(Reply::Collection(reply.encode()))

@@ -79,7 +79,7 @@ impl ValueEdit {
     /// fail is checked before the value is moved.
     ///
     /// The request supplied `supplied_len` bytes. Growth beyond that, such as zero padding, is charged to
-    /// the budget.
+    /// the command's budget, so that a short request cannot store unlimited data.
     pub(super) fn take(
         &mut self,
         map: &mut TtlMap,

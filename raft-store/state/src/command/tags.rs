@@ -75,10 +75,13 @@ pub(crate) fn tags_in(mut all: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
     })
 }
 
+/// Returns whether `all` is a valid encoding of at least one tag.
 pub(crate) fn are_tags(all: &[u8]) -> bool {
     let tags: Vec<&[u8]> = tags_in(all).collect();
     let len: usize = tags.iter().map(|tag| 1 + tag.len()).sum();
     let in_order = tags.windows(2).all(|pair| pair[0] < pair[1]);
+
+    // The tags are sorted, so only the first can be empty.
     (1..=TAGS_BYTES_MAX).contains(&all.len()) && len == all.len() && in_order && !tags[0].is_empty()
 }
 

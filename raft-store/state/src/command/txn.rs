@@ -1,7 +1,8 @@
 //! `txn`: a single-group transaction with optimistic locking, like Redis's `WATCH`, `MULTI` and `EXEC`.
 //!
 //! If a watch fails, nothing runs. There is no rollback: a rejected command neither stops nor undoes the
-//! others. The commands share one [`crate::reply_budget::ReplyBudget`].
+//! others. The commands share one [`crate::reply_budget::ReplyBudget`], which limits the size of their
+//! replies.
 //!
 //! A `Txn` has two more uses. It commits a *dry run*, in which a node has executed a script or commands on
 //! a copy of their keys, and then watches the versions that it read. Inside a `Prepare`, it is one group's
@@ -29,16 +30,17 @@ const ALLOWS_OOM: u8 = 2;
 /// - A watched key does not meet its condition ([`Rejection::VersionMismatch`] with the version of the first
 ///   such key).
 /// - The settings of a namespace have changed since the dry run ([`Rejection::VersionMismatch`]).
-/// - A staged value that a command writes is incomplete or gone ([`Rejection::Aborted`]).
-/// - The commands could do too much work ([`Rejection::TooCostly`]).
+/// - A large value that a command writes, sent ahead in chunks, is incomplete or gone
+///   ([`Rejection::Aborted`]).
+/// - The commands could do too much work, counted in stored bytes to process ([`Rejection::TooCostly`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Txn {
     /// The watched keys, and the condition for each of them.
     pub watched: Vec<(Key, Condition)>,
     /// The commands to apply. They may only access keys, so transactions cannot be nested.
     pub commands: Vec<Command>,
-    /// Set if the commands commit a [dry run](crate::map::DryRun). Contains the namespace epoch whose TTL
-    /// policies the dry run has applied.
+    /// Set if the commands commit a [dry run](crate::map::DryRun). Contains the namespace epoch (the number
+    /// of the latest change to namespaces) whose TTL policies the dry run has applied.
     ///
     /// The estimated work of such a transaction is not checked. The dry run has measured the real work on
     /// the watched versions, and has kept it within the limit.
@@ -132,6 +134,9 @@ impl ReplicatedCommand for Txn {
         let (commands, store) = self.split_result();
         let first_event = map.events().recorded().len();
         let mut replies = map.apply_nested(commands);
+
+        // The commit of a dry run carries that run's keyspace events in `Notify` commands. They replace the
+        // events of the writes above.
         map.events().replace_with_carried(first_event, commands);
 
         if let Some(store) = store {

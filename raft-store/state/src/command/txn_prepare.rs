@@ -40,14 +40,15 @@ pub struct Prepare {
     /// All groups that must prepare, including this one. Without any, the transaction is only a lock, and
     /// never commits.
     pub participants: Vec<GroupId>,
-    /// This group's time in ms, read before any participant was prepared. An earlier time is safe.
+    /// This group's time (its replicated clock) in ms, read before any participant was prepared. An earlier
+    /// time is safe.
     ///
     /// The command is rejected with [`Rejection::Aborted`] if this time is too far in the past. The group
     /// may have recorded an abort of the transaction, and that record may have expired since.
     pub start_ms: u64,
-    /// Whether the commands are independent commands from pipelines, each of which has a reply budget of
-    /// its own. If in total they exceed the budget of a log entry, the prepare is rejected with
-    /// [`Rejection::OverBudget`], and the sender splits the commands.
+    /// Whether the commands are independent commands from pipelines, each of which has a reply budget (a
+    /// limit on the bytes that it returns) of its own. If in total they exceed the budget of a log entry,
+    /// the prepare is rejected with [`Rejection::OverBudget`], and the sender splits the commands.
     pub is_pipeline: bool,
     /// The commands on this group's keys.
     pub txn: Txn,
@@ -64,8 +65,13 @@ impl Prepare {
     fn run_together(&self, intents: &mut Intents<'_>, map: &mut TtlMap) -> Reply {
         let (commands, store) = self.txn.split_result();
         let mut replies: Vec<Reply> = commands.iter().map(|command| intents.run(command, map)).collect();
+
+        // If the transaction has `Notify` commands, their keyspace events replace those of its other
+        // commands on the same keys.
         intents.scratch.events().replace_with_carried(0, commands);
 
+        // A request with an idempotency key ends with a command that stores its result for retries. That
+        // result includes the replies above.
         if let Some(store) = store {
             let store = store.completed(&replies, map.time_ms());
             replies.push(intents.run(&store, map));
@@ -104,6 +110,8 @@ impl ReplicatedCommand for Prepare {
 
     fn apply(&self, map: &mut TtlMap) -> Result<Reply, Rejection> {
         let can_commit = map.txns.check_can_commit(self.id, self.start_ms, map.time_ms());
+
+        // A seeded bug, which is active only in tests that must detect it.
         mutant!(AcceptLatePrepare => let can_commit = Ok(()));
         can_commit?;
         // A participant may have no keys in the transaction, so the check of the keys below is not enough.

@@ -56,7 +56,8 @@ impl Set {
 }
 
 impl Command {
-    /// Returns the command with its `Set` values compressed, or `None` if none qualifies.
+    /// Returns the command with its `Set` values compressed, or `None` if none qualifies. This includes the
+    /// values nested in a `Txn` or a branch, but not those in a `Prepare`.
     pub fn with_compressed(&self, threshold: CompressionThreshold<'_>) -> Option<Self> {
         match self {
             Self::Set(set) => set.compressed(threshold).map(Self::Set),

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::{Rejection, ReplicatedCommand, Reply};
 use crate::map::TtlMap;
 
-/// Start a consistency check. The command does not change the map. Each replica notices it, takes a frozen
-/// view of its map after this log entry, and hashes that view. The reply is [`Reply::Done`].
+/// Start a consistency check. The command does not change the map. Each replica notices it, takes a
+/// point-in-time copy of its map after this log entry, and hashes that copy. The reply is [`Reply::Done`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verify {
     /// The random id under which replicas report their digests.

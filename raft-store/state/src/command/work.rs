@@ -6,7 +6,7 @@
 //! postpone a command to a later log entry.
 //!
 //! The estimates leave out the work that is limited otherwise: by the size of the request, by the reply
-//! budget, or because a command removes the elements that it visits.
+//! budget (the bytes that a command may return), or because a command removes the elements that it visits.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,9 @@ impl Command {
     }
 
     /// Returns the most work of the command without its nested ones. `scan_bytes` returns the work of one
-    /// pass over the value of a key, and is called only if that matters.
+    /// pass over the value of a key, and is called only if that matters. That work is zero for an
+    /// uncompressed string, which a command accesses in place, whereas it must decompress all of a
+    /// compressed one.
     pub(super) fn own_work_bytes(&self, scan_bytes: impl FnOnce(&Key) -> usize) -> usize {
         match self {
             Self::OnCollection(on) => on.call.work_bytes(|| scan_bytes(&on.key)),
@@ -38,7 +40,9 @@ impl Command {
             Self::SetRange(set) => scan_bytes(&set.key),
             Self::EditBitFields(edit) => scan_bytes(&edit.key),
             Self::IncrFloat(incr) => scan_bytes(&incr.key).saturating_add(DECIMAL_WORK_BYTES),
+            // A HyperLogLog is decoded into one byte per register.
             Self::PfAdd(add) => scan_bytes(&add.key).max(REGISTERS),
+            // These commands count their work as they run, and are rejected before they exceed this limit.
             Self::Store(_) | Self::BitOp(_) | Self::PfMerge(_) => COMMAND_WORK_BYTES_MAX,
             _ => 0,
         }
@@ -69,6 +73,8 @@ fn added_by(call: &CollectionCall) -> usize {
     2 * call.bytes() + call.arguments.len() * ELEMENT_WORK_BYTES
 }
 
+/// Returns the work of one pass over the value that `set` stores. An uncompressed string counts as zero. A
+/// staged value was sent ahead in chunks and is not in the command, so it counts as the largest string.
 fn stored_scan_bytes(set: &Set) -> usize {
     match &set.content {
         Content::Collection(collection) => collection.scan_bytes(),
@@ -128,9 +134,9 @@ impl TxnWork {
         work
     }
 
-    /// Checks that the commands are cheap enough to be applied from the log. The two most expensive
-    /// commands are allowed in addition to the limit, so a list of one or two commands always passes,
-    /// however large their values are.
+    /// Checks that the commands are cheap enough to be applied from the log. Twice the work of the most
+    /// expensive command is allowed in addition to the limit, so a list of one or two commands always
+    /// passes, however large their values are.
     ///
     /// # Errors
     /// [`Rejection::TooCostly`] if the commands could do too much work.

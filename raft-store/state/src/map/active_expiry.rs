@@ -4,17 +4,18 @@
 //! apply. Both the number and the choice depend only on the replicated state, not on when a replica applies
 //! the log entry. Keys are removed in the order (expiry time, slot, hash, key).
 //!
-//! With a backlog of `p` expired keys, a log entry of `c` commands removes:
+//! A command that can create several keys, such as a transaction, counts as that many commands here. With a
+//! backlog of `p` expired keys, a log entry of `c` commands removes up to:
 //!
 //! ```text
 //! EXPIRED_REMOVED_PER_ENTRY + c × EXPIRED_REMOVED_PER_COMMAND
 //!     + min(p / EXPIRED_PENDING_SHARE, EXPIRED_PENDING_REMOVED_MAX)
 //! ```
 //!
-//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks by
-//! a fixed fraction per log entry: 500,000 keys that expire simultaneously are gone after about 320 log
-//! entries. That includes *ticks*, the log entries without commands with which the leader advances group
-//! time.
+//! Commands therefore cannot create keys faster than expired ones are removed. The backlog also shrinks
+//! with each log entry: 500,000 keys that expire simultaneously are gone after about 320 log entries. That
+//! includes *ticks*, the log entries without commands with which the leader advances group time (the
+//! group's replicated clock).
 
 use quorate_primitives::limits::{
     EXPIRED_PENDING_REMOVED_MAX, EXPIRED_PENDING_SHARE, EXPIRED_REMOVED_PER_COMMAND,
@@ -72,9 +73,14 @@ fn remove_expired_item(
         })
     });
     let KeyRef { namespace, user_key } = key.expect("every item in the expiry index has an entry");
+
+    // The key is copied, because it borrows from the entry that is about to be removed.
     let user_key = &user_key.to_vec()[..];
     let key = KeyRef { namespace, user_key };
     keyspace.remove_expired(KeyLocation { slot, hash, key });
+
+    // The keys of a migrating slot are also stored in a group that does not own it. Only the owner emits
+    // the event.
     if keyspace.owns(slot) {
         events.emit(key, EventClass::Expired, "expired");
     }

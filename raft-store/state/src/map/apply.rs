@@ -33,7 +33,8 @@ pub(crate) struct Change<'a> {
     pub(crate) expiry_time: Option<u64>,
     /// Whether the key was absent or expired before.
     pub(crate) created: bool,
-    /// The creation time that the key gets, in group time (ms).
+    /// The creation time that the key gets, in ms of group time (the replicated clock that log entries
+    /// advance).
     pub(crate) created_ms: u64,
     pub(crate) modified_ms: u64,
     /// Whether the entry is probably a client's distributed lock. Ignored unless it has an expiry time.
@@ -98,6 +99,8 @@ impl TtlMap {
         // The time comes from the entry, and not from a clock, so the same keys expire on every replica.
         self.advance_time(entry);
 
+        // The weight is the most keys that the commands may have created. Expired keys are removed in
+        // proportion to it.
         let AppliedCommands { replies, weight } = self.apply_commands(commands, proposals, observe);
 
         // Expired keys are already invisible. Removing them only frees their memory, so it can be spread over
@@ -124,7 +127,8 @@ impl TtlMap {
         self.last_entry_bytes
     }
 
-    /// Applies the commands of a transaction in order, all on the current budget.
+    /// Applies the commands of a transaction in order. They share the current budget, which limits the
+    /// bytes of their replies.
     pub(crate) fn apply_nested(&mut self, commands: &[Command]) -> Vec<Reply> {
         self.apply_each(commands, |map, _, command, at| {
             if map.view().is_blocked_by_lock(command) {
@@ -135,7 +139,8 @@ impl TtlMap {
         })
     }
 
-    /// Calls `apply` for each command, and prefetches the keys.
+    /// Calls `apply` for each command, with its position and, if it was computed for prefetching, the
+    /// location of its first key.
     pub(super) fn apply_each(
         &mut self,
         commands: &[Command],
@@ -199,6 +204,9 @@ impl TtlMap {
         }
     }
 
+    /// Stores an entry with a new version, after checking its content type and size. The caller must have
+    /// called `admit`. The numbered invariants are in `docs/design/invariants.md`, and `mutant!` marks a
+    /// seeded bug that only tests switch on.
     pub(crate) fn write(&mut self, at: KeyLocation<'_>, change: Change<'_>) -> Result<Written, Rejection> {
         let Change { content, value, expiry_time, created, created_ms, modified_ms, is_lock } = change;
         debug_assert!(

@@ -1,5 +1,6 @@
 //! Bulk loading: builds slot tables from sorted entries without a lookup per entry. Used for snapshots,
-//! imports and slot migration.
+//! imports and slot migration. A slot's table is a B⁺-tree. Each leaf has one *page*, an allocation that
+//! packs its encoded entries (*records*), and keeps large values outside that page.
 
 use quorate_primitives::slot::Slot;
 
@@ -22,9 +23,12 @@ pub(crate) struct SlotsBuilder {
     slots: Slots,
     /// The slot of the entries that are being added.
     slot: Slot,
+    /// The finished leaves of the slot, each with the hash of its first key.
     leaves: Vec<(KeyHash, Leaf)>,
     page: PageBuilder,
+    /// The large values of the records in `page`, in the same order.
     large: Vec<LargeValue>,
+    /// The usage (keys and bytes) of the slot's entries so far.
     tally: UsageByNamespace,
 }
 
@@ -49,6 +53,8 @@ impl SlotsBuilder {
         }
         self.page.push(hash, &[record.head, inline]);
         self.large.extend(value.into_large());
+
+        // Despite its name, `removed_entry` only summarises a record.
         self.tally.add(record.key.namespace, usage::removed_entry(record));
     }
 

@@ -1,4 +1,4 @@
-//! Checkpoints: the frozen views from which a backup reads.
+//! Checkpoints: the frozen views (point-in-time copies of the map) from which a backup reads.
 //!
 //! A backup must contain all writes of a cross-group transaction or none. A transaction may have committed
 //! while it is still only prepared in this group, so its writes are not in the map yet. The backup
@@ -32,8 +32,9 @@ impl TtlMap {
                 _ => {}
             }
         }
-        // The remaining transactions may still commit, with the versions that they have reserved. The
-        // checkpoint is therefore complete only below the lowest of those versions.
+        // The remaining transactions may still commit, with the versions that they have reserved for their
+        // pending writes (*intents*). The checkpoint is therefore complete only below the lowest of those
+        // versions.
         for intent in self.txns.locked_keys().filter_map(|(_, intent)| intent) {
             complete_up_to = complete_up_to.min(intent.version.saturating_sub(1));
         }

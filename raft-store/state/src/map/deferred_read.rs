@@ -38,7 +38,7 @@ pub enum DeferredRead {
     Remote(ViewHandle),
 }
 
-/// Identifies a frozen view from which a node serves the pieces of a range read.
+/// Identifies a frozen view (a point-in-time copy) from which a node serves the pieces of a range read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewHandle {
     /// The node that has the view.
@@ -77,8 +77,8 @@ impl<K: Borrow<Key>> KeyRead for (K, ValuePart) {
 }
 
 impl TtlMap {
-    /// Returns the work of one pass over the value of a key, in bytes. A string counts only if it is
-    /// compressed, because a command must then decompress all of it.
+    /// Returns the work of one pass over the value of a key, as the number of stored bytes to process. A
+    /// string counts only if it is compressed, because a command must then decompress all of it.
     pub(crate) fn scan_bytes(&self, key: &Key) -> usize {
         let Some(found) = self.view().visible(KeyLocation::of(key)) else { return 0 };
         match found.collection() {
@@ -96,6 +96,8 @@ impl TtlMap {
 
     #[inline(always)]
     fn get_or_defer_at(&self, at: KeyLocation<'_>, key: &Key, part: &ValuePart) -> Lookup {
+        // A speculative read returns the small value that a prepared transaction is about to write (its
+        // *intent*). The reader's own commit later checks the version.
         if matches!(part, ValuePart::Speculative)
             && self.txns.has_locked_keys()
             && let Some(intent) = self.txns.small_intent(key)
@@ -103,6 +105,8 @@ impl TtlMap {
             return intent;
         }
         if matches!(part, ValuePart::UnixTime) {
+            // Only `get_part` adds the offset from group time, the group's replicated clock, to Unix time.
+            // This part has no value, so it is never heavy.
             return self.get_part(key, part);
         }
         self.view().look_up(at, |found| read_or_defer(found, key, part))
@@ -259,6 +263,7 @@ impl Entry {
         match self.content {
             Content::Collection(_) if self.is_deferred() => HEAVY_READ_BYTES + 1,
             Content::Collection(_) => self.stored_bytes(),
+            // A string's bytes are cheaper to process, so they are scaled to the limit for collections.
             _ => self.value.len() / (HEAVY_STRING_BYTES / HEAVY_READ_BYTES),
         }
     }

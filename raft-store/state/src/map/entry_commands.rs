@@ -1,11 +1,12 @@
 //! The loop over the commands of one log entry. It decides for each command whether it is applied now, and
 //! keeps the replies for the node that sent it.
 //!
-//! A log entry combines *proposals*, each of which is one attempt of a node (the *sender*) to execute some
-//! commands. A command is rejected without an effect in three cases: the group refuses its proposal,
-//! earlier commands have used up the entry's budget, or a transaction has locked its keys. The sender then
-//! sends the command again. To keep the order of a client's commands, the later commands of the same
-//! request are rejected with it.
+//! A log entry combines *proposals*, each of which is one attempt of a node (the *sender*) to execute the
+//! commands of one or more client requests. A command is rejected without being executed in four cases: the
+//! group refuses its proposal, earlier commands have used up the entry's budget, a transaction has locked
+//! its keys, or they have too many expired hash fields to remove first. The last three are all reported as
+//! `Rejection::Locked`. The sender then sends the command again. To keep the order of a client's commands,
+//! the request's later commands on keys are rejected with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +23,8 @@ use crate::reply_budget::ReplyBudget;
 pub(super) struct AppliedCommands {
     /// The reply to each command.
     pub(super) replies: Vec<Reply>,
-    /// The sum of the commands' weights. The more keys an entry can write, the more expired keys it removes.
+    /// The sum of the commands' weights. A command's weight is the most keys that it may create, and the
+    /// entry removes expired keys in proportion to the sum.
     pub(super) weight: usize,
 }
 
@@ -59,9 +61,9 @@ struct Retried {
     /// For the latest request that has a retried command: the position after its last command, and the
     /// rejection. The remaining commands of that request get the same rejection.
     request: Option<(usize, Rejection)>,
-    /// The keys of retried commands that belong to no proposal, as in `async` namespaces. The request of
-    /// such a command is unknown, so only the order of the commands on each key is kept. For example, in
-    /// `MSET a 1 b 1; INCR a`, the `INCR` is retried if the `MSET` is.
+    /// The keys of retried commands that belong to no proposal, as in namespaces with `async` replication.
+    /// The request of such a command is unknown, so only the order of the commands on each key is kept. For
+    /// example, in `MSET a 1 b 1; INCR a`, the `INCR` is retried if the `MSET` is.
     keys: BTreeMap<Key, Rejection>,
 }
 

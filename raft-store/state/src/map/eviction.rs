@@ -26,7 +26,8 @@ pub struct EvictionCandidate {
     pub namespace: NamespaceId,
     /// The bytes that the entry takes, by the map's own accounting.
     pub bytes: u64,
-    /// The group time when the entry expires (ms), or `None` if it never expires.
+    /// When the entry expires, in ms of group time (the group's replicated clock), or `None` if it never
+    /// expires.
     pub expiry_time: Option<u64>,
     /// Whether the entry is probably a client's distributed lock: it was written with `NX` and has an
     /// expiry time.
@@ -44,6 +45,7 @@ impl TtlMap {
             return;
         }
 
+        // A victim contains no key. The slot, the key's hash and the version identify its entry.
         let Some(table) = self.keyspace.slots().table(slot) else { return };
         let found = table.find_by_stamp(hash, |stamp| stamp.version == version || mutant!(EvictChanged));
         let Some(found) = &found else { return };
@@ -76,6 +78,7 @@ struct Candidates<'a> {
     slot: Slot,
     /// The current slot's entries with a smaller hash are skipped.
     first_hash: KeyHash,
+    /// The remaining leaves of the current slot's B⁺-tree. A leaf contains encoded entries, called records.
     later_leaves: LeafCursor<'a>,
     /// The current leaf, and the indexes of its records that have not been visited.
     records: Option<(&'a Leaf, Range<usize>)>,
@@ -187,7 +190,8 @@ impl<'a> KeyView<'a> {
 
     #[inline]
     fn may_be_evicted(&self, key: KeyRef<'_>) -> bool {
-        // Idempotency records must last for their full TTL. They have their own size limit.
+        // Idempotency records, the stored results of requests that clients may retry, must last for their
+        // full TTL. They have their own size limit. A bit in the namespace ID marks them.
         key.namespace & IDEMPOTENCY_RECORDS == 0
             && (!self.txns.has_locked_keys() || self.txns.key_lock(key.into()).is_none())
     }

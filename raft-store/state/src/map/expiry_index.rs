@@ -80,7 +80,7 @@ impl ExpiryIndex {
         self.len
     }
 
-    /// Returns the earliest expiry time, ms of group time.
+    /// Returns the earliest expiry time, in ms of group time (the group's replicated clock).
     pub(crate) fn next_expiry_time(&self) -> Option<u64> {
         self.runs.front().map(|run| run.first.expiry_time_ms())
     }
@@ -110,6 +110,8 @@ impl ExpiryIndex {
             return run.insert(index, item);
         }
         if index == RUN_ITEMS_MAX && at + 1 == runs {
+            // An item after the end starts a new run instead of splitting the last one, which thus stays
+            // full.
             return self.runs.push_back(ExpiryRun::of(item));
         }
         let mut upper = run.split();

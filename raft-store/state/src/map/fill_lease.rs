@@ -14,6 +14,8 @@ use quorate_primitives::mutant;
 use super::keyspace::KeyWrite;
 use super::{KeyLocation, KeyRef, Keyspace};
 
+/// Returns whether any lease is stored. `FILL_LEASES` is the highest bit of a namespace ID: the leases of a
+/// namespace are stored under its ID with that bit set, and thus in the IDs from `FILL_LEASES` up.
 pub(super) fn has_fill_leases(keyspace: &Keyspace) -> bool {
     keyspace.slots().usage().has_from(FILL_LEASES)
 }

@@ -21,6 +21,8 @@ pub(crate) fn flush(
     txns.flush_locked(namespace, slots);
     let usages = keyspace.slots().tables().map(|(slot, table)| (slot, table.usage()));
     let keys = |usage: &UsageByNamespace| namespace.map_or(usage.all(), |namespace| usage.of(namespace)).keys;
+
+    // A slot is *exclusive* if all its keys are flushed and none is locked, and *shared* otherwise.
     let (exclusive, shared): (Vec<_>, Vec<_>) = usages
         .filter(|(slot, usage)| slots.contains(*slot) && keys(usage) > 0)
         .map(|(slot, usage)| (slot, keys(usage) == usage.all().keys && !txns.has_locks_in(slot)))
@@ -28,6 +30,9 @@ pub(crate) fn flush(
     if exclusive.is_empty() && shared.is_empty() {
         return;
     }
+
+    // No flushed key is newer than this. Each dropped slot remembers it as the highest version that was
+    // removed.
     let newest = keyspace.version();
     keyspace.next_version();
     let shared: Vec<Slot> = shared.into_iter().map(|(slot, _)| slot).collect();

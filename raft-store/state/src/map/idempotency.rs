@@ -23,8 +23,8 @@ use crate::rejection::Rejection;
 pub struct IdempotencyUsage {
     /// The size of all records, in bytes.
     pub bytes: u64,
-    /// The highest percentage of its share that any user has filled. From 100 on, that user's new requests
-    /// are refused.
+    /// The highest percentage of its share, without the reserve, that any user has filled. From 100 on,
+    /// that user's new requests are refused, unless they may use the reserve.
     pub fullest_percent: u64,
 }
 
@@ -41,7 +41,8 @@ impl TtlMap {
     }
 
     /// Returns the latest stated time among the idempotency records that have expired and been removed, in
-    /// ms of cluster time. A slot migration passes it on to the destination group.
+    /// ms of cluster time, which is the replicated clock of the group that stores the cluster's metadata. A
+    /// slot migration passes it on to the destination group.
     pub fn expired_requests_until_ms(&self) -> u64 {
         self.keyspace.header().expired_requests_until_ms
     }
@@ -52,6 +53,8 @@ impl Keyspace {
     /// `at` as soon as it has expired, although it is removed only later.
     pub(crate) fn expired_requests_until_ms(&self, at: KeyLocation<'_>) -> u64 {
         let expired = self.find(at).filter(|found| found.record.stamp.is_expired(self.time_ms()));
+
+        // A record begins with its stated time.
         let stated_ms =
             expired.and_then(|found| Some(u64::from_le_bytes(*found.uncompressed().ok()?.first_chunk()?)));
         self.header().expired_requests_until_ms.max(stated_ms.unwrap_or(0))
@@ -89,9 +92,10 @@ impl Keyspace {
 
     /// Returns the bytes that the records of one user may use, which is at least 1.
     ///
-    /// A user may use half of what the other users have left free. One user thus never takes more than half
-    /// of the budget, and several users always leave something for the next (Choudhury and Hahne, "Dynamic
-    /// Queue Length Thresholds for Shared-Memory Packet Switches", 1998).
+    /// An authenticated user may use half of what the other users have left free. One such user thus never
+    /// takes more than half of the budget, and several users always leave something for the next (Choudhury
+    /// and Hahne, "Dynamic Queue Length Thresholds for Shared-Memory Packet Switches", 1998). Every user
+    /// gets at least 1/`IDEMPOTENCY_OWNER_DIVISOR` of the budget, whatever the others use.
     fn idempotency_share(&self, owner: NamespaceId, budget_bytes: u64, uses_reserve: bool) -> u64 {
         let mut free_bytes = budget_bytes;
         for (other, usage) in self.idempotency_usages() {
@@ -103,6 +107,7 @@ impl Keyspace {
         }
 
         // Without authentication, all clients are one user, which may therefore use all of the free memory.
+        // Its namespace ID is just `IDEMPOTENCY_RECORDS`, the bit that marks all namespaces of records.
         let share = if owner == IDEMPOTENCY_RECORDS { free_bytes } else { free_bytes / 2 };
         let share = share.max(budget_bytes / IDEMPOTENCY_OWNER_DIVISOR).max(1);
         if uses_reserve { share } else { share - share / IDEMPOTENCY_RESERVE_DIVISOR }

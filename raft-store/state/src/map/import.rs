@@ -1,4 +1,7 @@
-//! Imports entries from a backup or another store.
+//! Imports entries from a backup or another store. Their times are Unix times, which are converted to
+//! *group time*, the group's replicated clock. The group's version counter is first raised to the entries'
+//! versions, and each entry then gets a new one, so that a client that remembers an old version sees a
+//! change.
 
 use std::borrow::Cow;
 
@@ -37,8 +40,9 @@ impl TtlMap {
         Ok(Reply::Imported { written, skipped })
     }
 
-    /// Checks that the imported entries can be stored. Returns the highest of their versions and the group's
-    /// version.
+    /// Checks that the imported entries can be stored. Returns the highest of their versions and the
+    /// group's version. An entry's version counts as at most `IMPORTED_VERSION_MAX`, so that versions stay
+    /// exact in JSON.
     fn check_import(&self, keys: &[CopiedKey], locations: &[KeyLocation<'_>]) -> Result<u64, Rejection> {
         let mut newest = self.keyspace.version();
         for (copied, at) in keys.iter().zip(locations) {
@@ -69,6 +73,8 @@ impl TtlMap {
         if let Some(entry) = &copied.entry
             && let Some(stamp) = self.stamp_imported(at, entry, copied.is_lock)
         {
+            // As after any write, a client that is fetching the key from the cache's origin may no longer
+            // store it.
             revoke_fill_lease(&mut self.keyspace, at);
             if !exists {
                 self.events.emit(at.key, EventClass::New, "new");
@@ -81,6 +87,8 @@ impl TtlMap {
             load.put(&mut self.keyspace, at, &stamp, &entry, !exists);
             return true;
         }
+
+        // An imported entry that has already expired also deletes the key that it replaces.
         if exists {
             self.keyspace.delete(at);
         }

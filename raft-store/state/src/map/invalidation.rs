@@ -1,9 +1,10 @@
 //! Lazy invalidation by prefix or tag.
 //!
-//! An invalidation takes constant time: it only records the prefix or tag with the group's current version.
-//! It *covers* the entries that match and have a lower version, and those become invisible, like expired
-//! ones. The leader then removes them incrementally ([`KeyView::invalidated_keys`]) and finally *purges*
-//! the invalidation, which means that its record is dropped.
+//! An invalidation takes constant time: it only records the prefix or tag with a new version, from the
+//! counter that also numbers the group's writes. It *covers* the entries that match and have a lower
+//! version, and those become invisible, like expired ones. The leader then removes them incrementally
+//! ([`KeyView::invalidated_keys`]) and finally *purges* the invalidation, which means that its record is
+//! dropped.
 //!
 //! Versions of different groups are not comparable, but a migrating slot keeps its versions, and the
 //! destination continues above them. Each invalidation is therefore scoped to the slots that the group
@@ -140,8 +141,10 @@ impl InvalidationTable {
         key: KeyRef<'_>,
         tags: impl Iterator<Item = &'t [u8]> + Clone,
     ) -> u64 {
-        // An invalidation also covers the fill leases of matching keys. A client that is still fetching
-        // such a key from the origin can then not store its stale value.
+        // An invalidation also covers the fill leases of matching keys. A fill lease is a client's right to
+        // store a missing key that it fetches from the cache's origin, and is kept under that key in the
+        // namespace with the bit `FILL_LEASES`. A client that is still fetching such a key can then not
+        // store its stale value.
         let namespace = key.namespace & !FILL_LEASES;
         let here = self.all().iter().filter(|scope| scope.slots.contains(slot));
         let names = here.filter_map(|scope| scope.namespaces.get(&namespace));
@@ -153,6 +156,7 @@ impl InvalidationTable {
         record.stamp.version < self.latest_version(slot, record.key, record.tags())
     }
 
+    /// Drops the invalidations up to and including `version`.
     pub(crate) fn purge(&mut self, version: u64) {
         let left: Vec<_> = self.all().iter().map(|scope| (&scope.slots, scope.iter())).collect();
         let mut others = Self::default();
@@ -211,9 +215,9 @@ impl InvalidationTable {
         !self.is_empty() && self.covers(found, KeyLocation::from(found.record.key).slot)
     }
 
-    /// For a write with `Condition::TagsSince`, checks that none of the new value's tags was invalidated
-    /// since that version. The value was fetched from the origin at that version, and would otherwise be
-    /// stale.
+    /// For a write of a tagged value with `Condition::TagsSince`, checks that none of its tags, and no
+    /// prefix of its key, was invalidated since that version. The value was fetched from the origin at that
+    /// version, and would otherwise be stale.
     pub(crate) fn check_tags(
         &self,
         at: KeyLocation<'_>,
@@ -240,7 +244,8 @@ impl TtlMap {
     }
 }
 
-/// Returns whether the invalidation covers a locked key or its write intent.
+/// Returns whether the invalidation covers a locked key or its write intent, which is the entry that the
+/// locking transaction will write.
 fn covers_locked_key(invalidation: &Invalidation, keyspace: &Keyspace, txns: &Transactions) -> bool {
     txns.locked_keys().any(|(key, intent)| {
         covers_key(invalidation, key, intent.and_then(|entry| entry.content.tags()), keyspace)
@@ -275,13 +280,14 @@ pub struct InvalidatedKeys {
 
 impl KeyView<'_> {
     /// Scans the next `limit` entries for those that are invalidated. Fill leases that were granted before
-    /// group time `leases_before_ms` count as invalidated too.
+    /// `leases_before_ms`, in group time (the group's replicated clock), count as invalidated too.
     pub fn invalidated_keys(&self, from: Position, limit: usize, leases_before_ms: u64) -> InvalidatedKeys {
         let mut found = InvalidatedKeys::default();
         let mut remaining = limit;
         let mut last = None;
         let slots = (from.slot..SLOTS).filter(|slot| self.keyspace.owns(*slot));
         for (position, entry) in self.keyspace.slots().entries(slots, from) {
+            // Keys with the same hash have the same position, so the scan cannot stop between them.
             if remaining == 0 && last != Some(position) {
                 found.next = Some(position);
                 break;

@@ -35,7 +35,7 @@ impl KeySummary {
 }
 
 impl KeyView<'_> {
-    /// Describes the client key at a position, if there is one.
+    /// Describes the client key at a position (a slot and a key hash), if there is one.
     pub fn summary_at(&self, position: Position) -> Option<KeySummary> {
         let found = self.entries_at(position).find(|found| self.is_client_key(found))?;
         Some(KeySummary::of(&found))
@@ -70,6 +70,8 @@ impl KeyView<'_> {
         (largest.iter().take(count).map(|(_, found)| KeySummary::of(found)).collect(), next)
     }
 
+    /// Returns whether clients see this entry as a key: it is neither expired nor invalidated, nor in one
+    /// of the server's internal namespaces, whose IDs begin at `IDEMPOTENCY_RECORDS`.
     fn is_client_key(&self, found: &FoundRecord<'_>) -> bool {
         found.namespace() < IDEMPOTENCY_RECORDS && self.is_alive(found)
     }

@@ -67,8 +67,9 @@ pub(super) enum KeyWrite<'a> {
     Put { stamp: &'a Stamp, content: &'a Content, value: RecordValue<'a>, created: bool },
     /// Removes the key. Its next entry will have a higher version than this.
     Delete { version: u64 },
-    /// Deletes a key that is absent. The key does not change, but its fill lease is revoked, because the
-    /// deletion shows that its value at the cache's origin has changed.
+    /// Deletes a key that is absent. The key does not change, but its fill lease (a client's right to store
+    /// the value that it is fetching) is revoked, because the deletion shows that its value at the cache's
+    /// origin has changed.
     DeleteAbsent,
 }
 
@@ -84,7 +85,7 @@ pub(super) enum Deletion {
 /// The replicated state of a keyspace besides its entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct MapHeader {
-    /// Group time: the largest leader time of all applied entries, ms.
+    /// Group time, the group's replicated clock: the largest leader time of all applied entries, ms.
     pub(crate) time_ms: u64,
     /// The leader's wall clock from the log entry that last moved group time, ms since 1970. Leaders keep
     /// its distance from group time constant unless their wall clock jumps, so Unix times convert to group
@@ -96,11 +97,14 @@ pub(crate) struct MapHeader {
     pub(crate) expired_total: u64,
     /// The number of keys evicted since the group was created.
     pub(crate) evicted_total: u64,
-    /// The latest end of validity (`valid_until_ms`) of any request whose idempotency record has expired
-    /// and been removed, in ms of cluster time. A request without a record whose validity ends no later may
-    /// be a duplicate of one that was executed.
+    /// An *idempotency record* stores the result of a request for its retries, and such a request may state
+    /// until when it is valid (`valid_until_ms`). This is the latest such time among the records that have
+    /// expired and been removed, in ms of cluster time (the clock of the group that stores the cluster's
+    /// metadata). A request without a record whose validity ends no later may be a duplicate of one that
+    /// was executed.
     pub(crate) expired_requests_until_ms: u64,
-    /// Epoch of the last slot assignment; 0 before the first.
+    /// The epoch of `owned`, which increases whenever the group's slots change; 0 before the first
+    /// assignment.
     pub(crate) epoch: u64,
     pub(crate) owned: SlotSet,
     pub(crate) namespaces: Arc<NamespaceTable>,
@@ -225,6 +229,9 @@ impl Keyspace {
         self.header.version
     }
 
+    /// Returns the version counter as a position in the group's history. A change becomes visible at a
+    /// revision, which is later than its version if a cross-group transaction has reserved that version in
+    /// advance.
     pub(super) fn revision(&self) -> Revision {
         Revision(self.header.version)
     }
@@ -329,8 +336,8 @@ impl Keyspace {
     /// [`Self::take_dropped`]).
     ///
     /// Keys may be written and removed in another group before a lost slot returns. The slot therefore gets
-    /// a new tombstone version, which fails every condition that one of its keys has been absent since
-    /// before the loss.
+    /// a new tombstone version (see `record_tombstone`), which fails every condition that one of its keys
+    /// has been absent since before the loss.
     pub(crate) fn assign(&mut self, epoch: u64, slots: &SlotSet, lost: &SlotSet) {
         if !lost.is_empty() {
             let version = self.next_version();
@@ -407,8 +414,9 @@ impl Keyspace {
         self.put(at, &stamp, &content, RecordValue::Owned(value), false);
     }
 
-    /// Lets `write` overwrite entries directly, for parallel replay. It must return every expiry time that it
-    /// changed. Neither dirty keys nor the change feed record these writes.
+    /// Lets `write` overwrite entries directly, for the parallel replay of the log at startup. It must
+    /// return every expiry time that it changed. Neither dirty keys nor the change feed record these
+    /// writes.
     pub(super) fn write_slots<'a>(
         &mut self,
         write: impl FnOnce(&mut Slots) -> Vec<Vec<ExpiryTimeChange<'a>>>,
@@ -558,7 +566,8 @@ impl Keyspace {
         }
     }
 
-    /// Keeps a value that is slow to free for [`Self::take_dropped`].
+    /// Keeps a value that is slow to free for [`Self::take_dropped`]. If too many are waiting, it is freed
+    /// at once, which slows down their producer.
     pub(super) fn free_later(&mut self, value: impl Debug + Send + Sync + 'static) {
         if self.dropped_values.len() < BACKGROUND_FREES_MAX {
             self.dropped_values.push(Box::new(value));

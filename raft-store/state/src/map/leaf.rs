@@ -39,7 +39,9 @@ pub(crate) struct Leaf {
 pub(crate) struct NewEntry<'a> {
     pub(crate) hash: KeyHash,
     pub(crate) key: KeyRef<'a>,
+    /// In ms of group time, the group's replicated clock.
     pub(crate) expiry_time: Option<u64>,
+    /// Whether the entry is probably a client's distributed lock.
     pub(crate) is_lock: bool,
     /// The record as it is stored in a page.
     pub(crate) record: &'a [u8],
@@ -57,6 +59,7 @@ pub struct FoundRecord<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntrySummary {
     pub(crate) expiry_time: Option<u64>,
+    /// The earliest expiry time of a hash's fields.
     pub(crate) field_expiry_time: Option<u64>,
     /// The bytes that the entry took, by the map's accounting.
     pub(crate) bytes: u64,
@@ -106,6 +109,7 @@ impl FoundRecord<'_> {
             return self.collection_part(collection, part, budget);
         }
 
+        // `UnlessLarge` and `Speculative` omit only large collections, so they read all of a string.
         let is_full = matches!(part, ValuePart::Full | ValuePart::UnlessLarge | ValuePart::Speculative);
         let shared = match self.large {
             Some(LargeValue::Bytes(bytes)) if is_full => Some(bytes.clone()),
@@ -158,6 +162,8 @@ impl FoundRecord<'_> {
             }
             part => *part == ValuePart::Full,
         };
+
+        // A preview reports the number of elements as the length, and all other parts the stored bytes.
         let len = if matches!(part, ValuePart::Preview) { collection.len() } else { self.record.value_len };
         let included = if is_included { collection.into_owned() } else { collection.kind().empty() };
         self.record.to_entry(value, len as u64, Content::Collection(included))
@@ -292,7 +298,8 @@ impl Leaf {
         self.page.start(at)
     }
 
-    /// Returns the first and the last byte of the record at index `at`, if there is one.
+    /// Returns the first and the last byte of the record at index `at`, if there is one. Reading them
+    /// prefetches the record into the CPU's cache.
     pub(super) fn edges(&self, at: usize) -> Option<(u8, u8)> {
         let bytes = (at < self.count()).then(|| self.page.bytes_of(at))?;
         Some((*bytes.first()?, *bytes.last()?))
@@ -317,7 +324,7 @@ impl Leaf {
         self.page.lower_bound(hash, KeyRef::FIRST)
     }
 
-    /// Returns the first entry with this hash whose stamp matches.
+    /// Returns the first entry with this hash whose stamp (its version and times) matches.
     pub(super) fn find_by_stamp(
         &self,
         hash: KeyHash,

@@ -19,8 +19,9 @@ use super::{
 };
 use crate::command::Condition;
 
-/// A read-only view of the keys as clients see them, as of group time. An entry's visibility depends on the
-/// keyspace, on transaction locks and on invalidations.
+/// A read-only view of the keys as clients see them, as of group time (the replicated clock that log
+/// entries advance). An entry's visibility depends on the keyspace, on transaction locks and on
+/// invalidations by prefix or tag.
 #[derive(Debug, Clone, Copy)]
 pub struct KeyView<'a> {
     pub(super) keyspace: &'a Keyspace,
@@ -85,8 +86,8 @@ impl<'a> KeyView<'a> {
         self.keyspace.find(at).filter(|found| self.is_alive(found))
     }
 
-    /// Returns whether an entry is neither expired nor invalidated. A key that a transaction has locked does
-    /// not expire.
+    /// Returns whether an entry is neither expired nor invalidated. A key that was present when a
+    /// transaction locked it is *pinned*: it does not expire until it is unlocked.
     pub(super) fn is_alive(&self, found: &FoundRecord<'_>) -> bool {
         let is_pinned = || self.txns.key_lock(found.record.key.into()).is_some_and(|lock| lock.is_present);
         (!found.record.stamp.is_expired(self.keyspace.time_ms()) || is_pinned())
@@ -97,6 +98,7 @@ impl<'a> KeyView<'a> {
 /// The number of commands prefetched as a group. It exceeds the cache misses that a CPU can overlap, but is
 /// small enough that everything is still cached when the last command is applied.
 pub(super) const PREFETCH_BATCH: usize = 32;
+/// The fewest lookups for which prefetching pays off.
 pub(super) const PREFETCH_MIN: usize = 4;
 /// The map size from which lookups are prefetched. A smaller map stays in the CPU's caches.
 pub(super) const PREFETCH_MAP_BYTES_MIN: u64 = if cfg!(test) { 64 } else { 4 << 20 };
@@ -108,7 +110,8 @@ impl Slots {
             return;
         }
 
-        // Each pass reads one level of the structure for all keys, so that their cache misses overlap.
+        // Each pass reads one level of the structure for all keys, so that their cache misses overlap: the
+        // slot's table, the root of its B⁺-tree, the leaf, and the record in that leaf.
         let locations = &locations[..locations.len().min(PREFETCH_BATCH)];
         let mut tables = [None; PREFETCH_BATCH];
         for (table, at) in tables.iter_mut().zip(locations.iter().flatten()) {

@@ -126,7 +126,8 @@ pub struct TtlMap {
     pub(crate) invalidations: InvalidationTable,
     pub(crate) sessions: Sessions,
     pub(crate) staged: StagedValues,
-    /// The budget of the command that is being applied. Nested commands share it.
+    /// The budget of the command that is being applied, which limits the bytes of its reply and counts the
+    /// stored bytes that it processes. Nested commands share it.
     pub(crate) budget: ReplyBudget,
     /// See [`Self::last_entry_bytes`]. Snapshots do not store it.
     last_entry_bytes: usize,
@@ -161,7 +162,8 @@ impl TtlMap {
         Self::default()
     }
 
-    /// Creates an empty map that owns every slot, as the meta group's map does.
+    /// Creates an empty map that owns every slot, as does the map of the meta group, which stores the
+    /// cluster's metadata.
     pub fn owning_all() -> Self {
         let header = MapHeader::owning(SlotSet::all());
         Self { keyspace: Keyspace::new(header, Slots::default(), ExpiryIndex::default()), ..Self::default() }
@@ -299,12 +301,14 @@ impl TtlMap {
         self.keyspace.wall_ms()
     }
 
-    /// Returns the position of this state in the group's history.
+    /// Returns the position of this state in the group's history, which is the value of its version
+    /// counter.
     pub fn revision(&self) -> Revision {
         self.keyspace.revision()
     }
 
-    /// Returns the highest version that the group has assigned, including those of write intents.
+    /// Returns the highest version that the group has assigned to a write. That includes write intents, the
+    /// pending writes of prepared transactions.
     pub fn version(&self) -> u64 {
         self.keyspace.version()
     }
@@ -336,7 +340,7 @@ impl TtlMap {
         self.keyspace.stats()
     }
 
-    /// Returns the epoch of the last slot assignment, and the slots that the group owns.
+    /// Returns the slots that the group owns, after their epoch, which increases whenever they change.
     pub fn owned(&self) -> (u64, &SlotSet) {
         (self.keyspace.epoch(), self.keyspace.owned())
     }

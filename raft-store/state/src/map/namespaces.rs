@@ -1,9 +1,10 @@
-//! A group's own copy of the namespaces (`docs/design/metadata.md`).
+//! A group's own copy of the namespaces (`docs/design/metadata.md`). A namespace is a separate keyspace
+//! with its own settings, like a Redis database.
 //!
-//! The meta group numbers the changes of namespaces, and each number is called an *epoch*. A data group
-//! receives the changed table through its own log, so all its replicas switch at the same log entry. The
-//! group compares its epochs with those of each request, to detect that it or the sender is out of date. A
-//! region of TiKV uses its epoch in the same way.
+//! The meta group, which stores the cluster's metadata, numbers the changes of namespaces, and each number
+//! is called an *epoch*. A data group receives the changed table through its own log, so all its replicas
+//! switch at the same log entry. The group compares its epochs with those of each request, to detect that
+//! it or the sender is out of date. A region of TiKV uses its epoch in the same way.
 
 use std::collections::BTreeMap;
 
@@ -77,8 +78,9 @@ pub struct NamespaceTable {
     pub catalog: String,
 }
 
-/// Maps the namespace under which a key is stored to the namespace that clients see. A fill lease belongs
-/// to the namespace of its key. An idempotency record belongs to none.
+/// Maps the namespace under which a key is stored to the namespace that clients see. Two bits of the ID
+/// mark internal entries. A fill lease (the right to fetch and store a missing key) belongs to the
+/// namespace of its key. An idempotency record (the stored result of a request) belongs to none.
 #[inline]
 pub fn client_namespace(stored: NamespaceId) -> Option<NamespaceId> {
     (stored & IDEMPOTENCY_RECORDS == 0).then_some(stored & !FILL_LEASES)

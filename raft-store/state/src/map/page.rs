@@ -217,6 +217,7 @@ impl RecordPage {
         let records = COUNT_BYTES + count * DIRECTORY_ENTRY_BYTES;
         if at == 0 {
             records
+        // In units of `u16`: skip the count and the tags, and take the end of the previous record.
         } else {
             records + full_end(self.u16_at(1 + count + at - 1), self.len() - records)
         }

@@ -27,6 +27,7 @@ use crate::command::{Command, Content};
 /// It can be rebuilt, and is not part of a snapshot.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FieldIndex {
+    /// The hashes in slots that the group owns, each with its earliest field expiry time.
     owned: BTreeSet<(u64, Key)>,
     /// The hashes in slots that are migrating, whose fields must not expire here. The source of a migration
     /// sends only the changes since a version that it has already copied, so the destination must not
@@ -97,9 +98,9 @@ impl FieldIndex {
 }
 
 impl KeyView<'_> {
-    /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time,
-    /// whichever is later. Returns `None` if the key's fields cannot expire now, because it is locked or
-    /// its slot is not owned.
+    /// Returns the earliest field expiry time of a key, if it has passed at `now_ms` or at group time (the
+    /// group's replicated clock), whichever is later. A `now_ms` of 0 thus means group time. Returns `None`
+    /// if the key's fields cannot expire now, because it is locked or its slot is not owned.
     pub(crate) fn fields_due_since(&self, key: KeyRef<'_>, now_ms: u64) -> Option<u64> {
         let now_ms = now_ms.max(self.keyspace.time_ms());
         // This saves the lookup unless some field in the group is due.
@@ -121,6 +122,8 @@ impl TtlMap {
     /// Removes due fields from the keys of a command, and subtracts their number from `budget`. Returns
     /// `false` if some are left.
     pub(super) fn expire_fields_within(&mut self, command: &Command, budget: &mut usize) -> bool {
+        // `keeps_due_fields` is set for the commit of a script that had locked its hashes, which must find
+        // them as the script read them.
         if self.keeps_due_fields || self.keyspace.field_index().first_due(self.time_ms()).is_none() {
             return true;
         }
@@ -155,7 +158,8 @@ impl TtlMap {
         let stamp = found.record.stamp;
         let is_large = found.record.is_large();
 
-        // A new version would make an invalidated key visible again.
+        // An invalidation by prefix or tag hides only older versions, so a new version would make an
+        // invalidated key visible again.
         if self.invalidations.is_invalidated(&found) {
             self.keyspace.remove_unlocked(at);
             return 0;
@@ -180,7 +184,8 @@ impl TtlMap {
         };
         let stored = if is_large { self.keyspace.large_collection(at) } else { None };
         let count = match stored {
-            // Modifying a clone would copy hundreds of page pointers.
+            // A large hash is modified in place, after its copy-on-write clone is dropped. Modifying a
+            // clone would copy hundreds of page pointers.
             Some(stored) => {
                 drop(after);
                 let count = remove(stored);
@@ -190,8 +195,9 @@ impl TtlMap {
             None => remove(&mut after),
         };
 
-        // The modification time is not changed. Otherwise a mirror would treat the expiry as a newer write,
-        // which would win over the writes of clients.
+        // The modification time is not changed. Otherwise a mirror (a process that copies changes to
+        // another cluster) would treat the expiry as a newer write, which would win over the writes of
+        // clients.
         let stamp = Stamp { version: self.keyspace.next_version(), ..stamp };
         self.keyspace.put(at, &stamp, &Content::Collection(after), RecordValue::NONE, false);
         count

@@ -15,8 +15,9 @@
 //! the outcome (`resolve`). That query aborts the migration, and the source serves the slots again.
 //!
 //! Keys keep their versions, and the destination's counter continues above the source's, so versions that
-//! clients remember stay valid. Expiry times are converted to the destination's group time before they are
-//! sent.
+//! clients remember stay valid. Each group has its own replicated clock, its *group time*, so expiry times
+//! are converted to the destination's before they are sent. A group's *epoch* increases whenever its slots
+//! change.
 
 use std::sync::Arc;
 
@@ -195,6 +196,9 @@ impl IncomingMigration {
         mutant!(VersionsGoBack => let version_floor = 0);
         keyspace.raise_version(version_floor);
         let newest = keyspace.next_version();
+
+        // Each slot keeps the highest version of its removed keys, with which conditions check that a key
+        // has stayed absent.
         for (slot, version) in removed.iter().filter(|(slot, _)| slots.contains(*slot)) {
             keyspace.record_tombstone(*slot, (*version).min(newest));
         }

@@ -35,6 +35,7 @@ impl<'a> StoredEntries<'a> {
         let mut buffer = BytesMut::with_capacity(bytes.min(2 * BATCH_BYTES_TARGET));
         let slots = (from.slot..SLOTS).filter(|slot| slots.contains(*slot));
         for (position, found) in self.0.entries(slots, from) {
+            // Keys with the same hash have the same position, so a chunk cannot end between them.
             if size >= bytes && last != Some(position) {
                 return (chunk, Some(position));
             }
@@ -69,6 +70,8 @@ impl<'a> StoredEntries<'a> {
         let mut size = 0;
         let fits = |slot: &Slot| {
             let is_first = size == 0;
+
+            // Each slot adds at least 1, so that `size` is 0 only for the first, even if that is empty.
             size += 1 + self.0.table(*slot).map_or(0, SlotTable::bytes);
             is_first || size <= bytes
         };
@@ -121,8 +124,9 @@ impl DirtyKeys {
     }
 }
 
-/// Stops serving the given slots, except those with a locked key, until the migration is decided. Returns the
-/// new epoch.
+/// Stops serving the given slots, except those with a locked key, until the migration is decided.
+/// `coordinator` is the destination group, which decides it. Returns the new epoch, which increases
+/// whenever the group's slots change.
 pub(crate) fn release_slots(
     id: TxnId,
     coordinator: GroupId,
@@ -139,6 +143,8 @@ pub(crate) fn release_slots(
         return Err(Rejection::Locked);
     }
     txns.prepare_release(id, coordinator, slots.clone(), keyspace.time_ms())?;
+
+    // A seeded bug, which is active only in tests that must detect it.
     mutant!(ServeMigratedSlots => return Ok(keyspace.epoch()));
     let remaining = keyspace.owned().without(slots);
     Ok(keyspace.set_owned(remaining))

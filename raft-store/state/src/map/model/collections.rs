@@ -1,5 +1,6 @@
-//! Collections in the reference model. Only the handling of their keys is modelled; the commands themselves
-//! are tested against vectors, maps and Redis.
+//! Collections in the reference model, the simple reimplementation with which tests compare the map. Only
+//! the handling of their keys is modelled; the commands themselves are tested against vectors, maps and
+//! Redis. `Model::store` fills in the length and the version of an entry, so both are 0 here.
 
 use bytes::Bytes;
 use quorate_primitives::key::Key;
@@ -98,6 +99,8 @@ impl Model {
             self.remove(&c.to);
             self.version += 1;
         } else {
+            // Deleting an absent key is recorded too, because a prepared transaction hides the keys that it
+            // deletes.
             self.deleted.entry(c.to.clone()).or_default();
         }
 

@@ -1,5 +1,6 @@
-//! Expiry of hash fields in the reference model. The tests have so few fields that the map's limit on
-//! removals per log entry is never reached, so the model removes all expired fields at once.
+//! Expiry of hash fields in the reference model, the simple reimplementation with which tests compare the
+//! map. The tests have so few fields that the map's limit on removals per log entry is never reached, so
+//! the model removes all expired fields at once.
 
 use super::*;
 use crate::collection::Collection;
@@ -29,6 +30,8 @@ impl Model {
         }
     }
 
+    /// Removes a key's expired fields, which gives it a new version. Removes the key instead if it is
+    /// invalidated, expired or left empty.
     pub(super) fn expire_fields(&mut self, key: &Key) {
         if self.field_expiry_time(key).is_none_or(|expiry_time| expiry_time > self.time_ms) {
             return;

@@ -1,4 +1,6 @@
-//! Imports in the reference model.
+//! Imports in the reference model, the simple reimplementation with which tests compare the map. Imported
+//! times are Unix times, and are converted to *group time*, the replicated clock in `time_ms`. Imported
+//! entries get new versions, above all their old ones.
 
 use super::*;
 
@@ -40,6 +42,9 @@ impl Model {
                 }
                 None if exists => {
                     self.remove(key);
+
+                    // An imported entry that has already expired deletes the key too, but does not count as
+                    // written.
                     self.version += 1;
                     written += u64::from(copied.entry.is_none());
                 }

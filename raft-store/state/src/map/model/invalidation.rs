@@ -1,4 +1,7 @@
-//! Invalidations and idempotent requests in the reference model.
+//! Invalidations and idempotent requests in the reference model, the simple reimplementation with which
+//! tests compare the map. An invalidation hides the entries with a prefix or a tag whose versions are below
+//! its own. An idempotent request stores its result as a record, which its retries get instead of being
+//! executed.
 
 use quorate_primitives::key::FILL_LEASES;
 
@@ -40,6 +43,8 @@ impl Model {
         })
     }
 
+    /// Rejects a tagged value if one of its tags, or a prefix of its key, was invalidated since the version
+    /// at which the client fetched it.
     pub(super) fn check_tags(&self, c: &Set) -> Result<(), Rejection> {
         let Condition::TagsSince(since) = c.condition else { return Ok(()) };
         let tags: Vec<&[u8]> = c.content.tags().into_iter().flat_map(Tags::iter).collect();
@@ -57,7 +62,7 @@ impl Model {
     }
 
     /// Models only a part of idempotency, because the generated requests have no fencing token, state no
-    /// end of validity, and never fill the memory budget.
+    /// time at which they stop being valid, and never fill the memory budget for records.
     pub(super) fn idempotent(&mut self, c: &Idempotent) -> Result<Reply, Rejection> {
         let request = &c.request;
         if !self.owned.contains(request.record_key.slot()) {
@@ -92,7 +97,8 @@ impl Model {
     }
 }
 
-/// Returns whether an invalidation covers a key with this entry.
+/// Returns whether an invalidation covers a key with this entry. It also covers the key's fill lease (a
+/// client's right to store it), which is in the namespace with the bit `FILL_LEASES`.
 fn covers(one: &Invalidation, key: &Key, entry: Option<&Entry>) -> bool {
     let tags = entry.and_then(|entry| entry.content.tags());
     let is_covered = match one {

@@ -1,4 +1,7 @@
-//! Slot migration in the reference model.
+//! Slot migration in the reference model, the simple reimplementation with which tests compare the map. The
+//! destination *stages* the keys (stores them without serving them), the source releases the slots as a
+//! prepared transaction, and the destination acquires them. `epoch` increases whenever the group's slots
+//! change, and is 0 before their first assignment.
 
 use super::*;
 use crate::map::{CopiedKey, NamespaceTable};
@@ -88,6 +91,8 @@ impl Model {
         }
         self.incoming = None;
         self.entries.retain(|key, _| !copied.contains(key.slot()) || slots.contains(key.slot()));
+
+        // `None` records a commit. An abort would have its time.
         self.decided.insert(c.id, None);
         self.epoch += 1;
         self.owned = self.owned.iter().chain(slots.iter()).collect();
@@ -111,6 +116,7 @@ impl Model {
     }
 }
 
+/// Rejects keys outside `slots`, and media types that are not 1 to 127 ASCII bytes.
 pub(super) fn check_copied(slots: &SlotSet, keys: &[CopiedKey]) -> Result<(), Rejection> {
     let is_media_wrong = |entry: &Entry| match entry.content.base() {
         Content::Media(media) => media.is_empty() || media.len() > 127 || media.iter().any(|b| *b > 127),

@@ -28,14 +28,19 @@ mod txn;
 
 #[derive(Debug, Clone)]
 pub(super) struct Model {
+    /// Group time: the replicated clock that log entries advance, by which keys expire.
     pub(super) time_ms: u64,
+    /// The leader's Unix time in the log entry that last set `time_ms`.
     pub(super) wall_ms: u64,
+    /// The counter that numbers the group's writes.
     pub(super) version: u64,
+    /// Increases whenever the owned slots change.
     epoch: u64,
     owned: SlotSet,
     expired_total: u64,
     evicted_total: u64,
     ttl_policies: TtlPolicies,
+    /// The number of the latest change to the namespaces.
     namespace_epoch: u64,
     entries: BTreeMap<Key, Entry>,
     /// The largest version removed from each slot.
@@ -85,6 +90,9 @@ impl Model {
         self.purge_aborts();
 
         let mut replies = Vec::new();
+
+        // The sender retries a command that is rejected as `Locked` or `NotOwner`. Later commands on its
+        // keys must not overtake it, and get the same rejection.
         let mut retried = BTreeMap::<&Key, Rejection>::new();
         for command in commands {
             let earlier = command.keys().find_map(|key| retried.get(key)).cloned();
@@ -95,6 +103,8 @@ impl Model {
             replies.push(result.unwrap_or_else(Reply::Rejected));
         }
 
+        // A command's weight is the most keys that it may create. Expired keys are removed in proportion to
+        // it.
         let weight = |command: &Command| match command {
             Command::Txn(txn) | Command::Prepare(Prepare { txn, .. }) => txn.commands.len().max(1),
             Command::Branch(c) => 1.max(c.then.len()).max(c.otherwise.len()),
@@ -145,6 +155,7 @@ impl Model {
     }
 
     fn visible(&self, key: &Key) -> Option<&Entry> {
+        // A key is pinned if it was present when a transaction locked it. It then does not expire.
         let exists = |entry: &&Entry| !self.is_expired(entry) || self.is_pinned(key);
         self.entries.get(key).filter(exists).filter(|entry| !self.is_invalidated(key, entry))
     }
@@ -155,9 +166,15 @@ impl Model {
             .map(|(key, entry)| (entry.expiry_time.unwrap(), key.slot(), hash_of(key.into()), key.clone()))
             .collect();
         expired.sort();
+
+        // These are the map's `EXPIRED_*` limits: per log entry, per command, and a capped part of the
+        // backlog.
         let max = 64 + 2 * commands + (expired.len() / 32).min(2048);
         for (.., key) in expired.into_iter().take(max) {
             self.remove(&key);
+
+            // Idempotency records (stored results of requests, marked by a bit of their namespace) are not
+            // counted.
             self.expired_total += u64::from(key.namespace() & IDEMPOTENCY_RECORDS == 0);
         }
     }
@@ -321,6 +338,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Returns a key's visible entry, if the key meets the condition.
     fn current(&self, key: &Key, condition: Condition) -> Result<Option<Entry>, Rejection> {
         let entry = self.visible(key).cloned();
         let current = entry.as_ref().map(|entry| entry.version);
@@ -355,7 +373,8 @@ impl Model {
         self.entries.get(key).map_or(0, |expired| expired.version).max(removed)
     }
 
-    /// Stores `entry` with the next version, and returns the reply to a write.
+    /// Stores `entry` with the next version and its real length, and returns the reply to a write, which
+    /// includes `value`. A media type must be 1 to 127 ASCII bytes.
     fn store(&mut self, key: &Key, mut entry: Entry, value: Option<Bytes>) -> Result<Reply, Rejection> {
         match entry.content.base() {
             Content::Media(m) if m.is_empty() || m.len() > 127 || m.iter().any(|b| *b > 127) => {
@@ -410,11 +429,13 @@ impl Model {
         )
     }
 
+    /// Returns the expiry time for a TTL of `ms`. The map has 48 bits for it.
     fn after(&self, ms: u64) -> u64 {
         self.time_ms.saturating_add(ms).min((1 << 48) - 1)
     }
 
-    /// Returns the jittered expiry time that the next write of this key gets for a TTL of `ms`.
+    /// Returns the expiry time that the next write of this key gets for a TTL of `ms`, shortened by the
+    /// namespace's jitter, which keeps keys from all expiring at once.
     fn jittered_expiry_time(&self, key: &Key, ms: u64) -> u64 {
         match self.ttl_policies.get(&key.namespace()) {
             Some(policy) => {
@@ -501,7 +522,8 @@ fn decompressed(entry: Entry) -> Entry {
     entry.decompressed().expect("tests never corrupt values")
 }
 
-/// Returns the cost of an entry in bytes: its record, value and overhead.
+/// Returns the cost of an entry in bytes: its record, value and overhead. The terms are the fields of the
+/// record format in `map/record.rs`, which begins with one byte of flags.
 fn bytes_of(key: &Key, entry: &Entry) -> u64 {
     let varint = |number: u64| (64 - (number | 1).leading_zeros()).div_ceil(7) as usize;
     let value_len = if is_collection(entry) { entry.uncompressed_bytes() } else { entry.value.len() };

@@ -1,4 +1,5 @@
-//! Redis commands in the reference model.
+//! Redis commands in the reference model, the simple reimplementation with which tests compare the map.
+//! `64 << 20` is the length of the longest string (`VALUE_BYTES_CEILING`).
 
 use num_bigint::{BigInt, BigUint, Sign};
 
@@ -70,6 +71,8 @@ impl Model {
         if was == Some(c.bit) {
             return Ok(Reply::Bit(c.bit));
         }
+
+        // The first term is the index of the last byte of the resulting value.
         if at.max(bytes.len() as u64 - u64::from(was.is_some())) >= c.len_max.min(64 << 20) {
             return Err(Rejection::TooLarge);
         }
@@ -81,6 +84,8 @@ impl Model {
         Ok(Reply::Bit(was.unwrap_or(false)))
     }
 
+    /// Stores the edited bytes of a string. `Model::store` fills in the length and the version. JSON
+    /// becomes octets, and so does text that is no longer UTF-8.
     pub(super) fn edited(
         &mut self,
         key: &Key,
@@ -120,6 +125,8 @@ impl Model {
         let scale = old_places.max(by_places).max(DECIMALS);
         let sum = old_units * power(scale - old_places) + by * power(scale - by_places);
         let rounded = half_to_even(sum.magnitude(), &power(scale - DECIMALS));
+
+        // At least one digit before the point, and 17 after it.
         let digits = format!("{rounded:018}");
         let (integer, decimals) = digits.split_at(digits.len() - DECIMALS);
         let sign = if sum.sign() == Sign::Minus && rounded != BigUint::ZERO { "-" } else { "" };
@@ -167,8 +174,9 @@ impl Model {
         for key in &removed {
             self.remove(key);
         }
-        // If a slot is left empty, the map does not look for its newest key. It records the group's version
-        // before the flush, because no key was newer.
+        // Each slot remembers the highest version of its removed keys. If a slot is left empty, the map
+        // does not look for its newest key. It records the group's version before the flush, because no key
+        // was newer.
         let left: BTreeSet<u16> = self.entries.keys().map(Key::slot).collect();
         let emptied =
             removed.iter().map(Key::slot).filter(|slot| !left.contains(slot) && !self.has_locks_in(*slot));
@@ -180,6 +188,7 @@ impl Model {
     }
 }
 
+/// The number of decimals to which `INCRBYFLOAT` rounds.
 const DECIMALS: usize = 17;
 
 /// Parses a decimal number without an exponent. Returns it as an integer, and its number of decimals.

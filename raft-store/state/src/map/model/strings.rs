@@ -1,4 +1,5 @@
-//! Bit field, bitwise and HyperLogLog commands in the reference model.
+//! Value comparisons, and bit field, bitwise and HyperLogLog commands in the reference model, the simple
+//! reimplementation with which tests compare the map.
 
 use super::*;
 use crate::collection::CollectionReply;
@@ -49,6 +50,9 @@ impl Model {
             }
 
             let stored = if overflow == Overflow::Wrap { sum } else { nearest };
+
+            // Flip the bits that differ. Only the field's low bits are visited, which wraps a sum that
+            // overflows. A field's most significant bit comes first.
             for bit in (0..usize::from(bits)).filter(|bit| ((stored ^ was) >> bit) & 1 == 1) {
                 let at = offset as usize + usize::from(bits) - 1 - bit;
                 bytes[at / 8] ^= 0x80 >> (at % 8);

@@ -1,4 +1,6 @@
-//! Cross-group transactions in the reference model.
+//! Cross-group transactions in the reference model, the simple reimplementation with which tests compare
+//! the map. A prepare locks keys and keeps their new entries aside, and a finish applies or drops those.
+//! `Model::decided` has `None` for a commit, and the time of an abort.
 
 use quorate_primitives::limits::{TXN_ABORT_RECORD_TTL_MS, TXN_DECIDED_WITHIN_MS};
 
@@ -9,11 +11,15 @@ use super::*;
 pub(super) struct ModelTxn {
     /// Whether each key was present.
     keys: BTreeMap<Key, bool>,
+    /// The write intents: the entry that each changed key gets at the commit, or `None` if it is removed.
     writes: BTreeMap<Key, Option<Entry>>,
     /// The keys that the transaction deletes, even if they are absent.
     deleted: BTreeSet<Key>,
+    /// The locked keys that a flush has hit. They are removed when they are unlocked.
     flushed: BTreeSet<Key>,
+    /// If `false`, the transaction is only a lock, and leaves no commit record.
     has_participants: bool,
+    /// Whether a `Resolve` has found the transaction prepared. It may then be committed, so `Abort` fails.
     is_queried: bool,
     /// For a slot migration, the slots that the destination takes.
     pub(super) slots: Option<SlotSet>,
@@ -44,6 +50,8 @@ impl Model {
         self.prepared.values().any(|txn| txn.keys.get(key) == Some(&true))
     }
 
+    /// Returns whether a prepared transaction is about to change this key, or a flush waits to remove it.
+    /// Even reads are then blocked.
     fn is_hidden(&self, key: &Key) -> bool {
         let hides = |txn: &ModelTxn| {
             txn.writes.contains_key(key) || txn.deleted.contains(key) || txn.flushed.contains(key)
@@ -139,6 +147,7 @@ impl Model {
         Ok(Reply::Done)
     }
 
+    /// Rejects a transaction that is decided, or so old that the record of its abort may have been purged.
     pub(super) fn check_can_commit(&self, id: TxnId, start_ms: u64) -> Result<(), Rejection> {
         let is_late = self.time_ms > start_ms.saturating_add(TXN_DECIDED_WITHIN_MS);
         if is_late || self.decided.contains_key(&id) { Err(Rejection::Aborted) } else { Ok(()) }
