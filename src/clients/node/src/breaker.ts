@@ -5,16 +5,18 @@ const FAILURES_MAX = 3;
 const PROBE_INTERVAL_MS = 250;
 
 /**
- * A circuit breaker for loads with `failOpen`. While it is open, they call their loader at once, instead of each
- * waiting for a cache that is down.
+ * A circuit breaker for loads with `failOpen`, which call the application's loader without caching if the cache is
+ * unavailable. While the breaker is open, they do so at once, instead of each waiting for a cache that is down.
  */
 export class Breaker {
   #failures = 0;
+  /** The monotonic time from which the next probe may start. It is infinite while a probe is in flight. */
   #probeAfter = 0;
 
   /** `probe` sends a harmless request, and passes it to `observe`. */
   constructor(private readonly probe: () => Promise<unknown>) {}
 
+  /** Counts the request as a failure if the cache was unavailable. Any other result closes the breaker. */
   observe<T>(request: Promise<T>): Promise<T> {
     request.then(
       () => (this.#failures = 0),

@@ -60,6 +60,10 @@ export class Lease {
 
   constructor(readonly backend: Backend, readonly key: string, readonly token: string, readonly flight: Flight) {}
 
+  /**
+   * Renews the lease after each third of its duration. If it is lost, or the load has taken `loadMaxMs`, the renewal
+   * stops, and the callers that joined read again.
+   */
   keepRenewed(leaseMs: number, loadMaxMs: number): this {
     const deadline = performance.now() + loadMaxMs;
     let renewing = false;
@@ -81,6 +85,7 @@ export class Lease {
 
   /** Stores the value, or the key's absence if `data` is null. */
   async fill(data: Buffer | null, tags: string[], { ttlMs, absentTtlMs }: Settings): Promise<void> {
+    // A TTL of 0 means that absences are not cached.
     if (data === null && absentTtlMs === 0) return this.release();
     clearInterval(this.#timer);
     // A caller that arrives after the fill was sent may have seen a later invalidation, so it must not get this value.
@@ -88,7 +93,7 @@ export class Lease {
 
     const fill = { data, tags, ttlMs: data === null ? absentTtlMs : ttlMs };
     try {
-      // A fill that is rejected because of a tag may leave the lease in place.
+      // After a rejected fill, `release` makes the callers that joined read again.
       if (await this.backend.fill(this.key, this.token, fill)) this.flight.end({ kind: "stored", data });
       else void this.release();
     } catch (error) {

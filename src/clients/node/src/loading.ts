@@ -10,6 +10,7 @@ import { callable, integer, invalid, list, settings, text } from "./options.js";
 import type { Awaitable, LoadCallOptions, LoaderOptions, LoadOptions, Settings, Tags } from "./options.js";
 import { abortable, aborted, throwIfAborted, type Wait } from "./waiting.js";
 
+/** The longest fill lease that the server grants. */
 const LEASE_MAX_MS = 60_000;
 /** Acquiring more leases at once could take longer than they last. */
 const BATCH_KEYS_MAX = 500;
@@ -36,6 +37,7 @@ export abstract class LoadingCache {
     this.#backend = backend;
     const { ttlMs, refreshMs, absentTtlMs, waitMs, failOpen, leaseMs = 5000, loadMaxMs = 300_000 } = options;
     this.#defaults = { ttlMs, refreshMs, absentTtlMs, waitMs, failOpen };
+    // This only validates the defaults, so that an invalid one is reported before the first call.
     settings({}, this.#defaults);
     this.#leaseMs = integer("leaseMs", leaseMs, 1, LEASE_MAX_MS);
     this.#loadMaxMs = integer("loadMaxMs", loadMaxMs, 1);
@@ -212,6 +214,7 @@ export abstract class LoadingCache {
       results = misses.map((miss) => {
         const value: unknown = values.get(miss.key);
         const data = value === undefined || value === null ? null : this.#backend.encode(value);
+        // The caller gets a decoded copy, so that a miss returns the same value as a later hit.
         return { ...miss, data, value: this.#decode(data && Buffer.from(data)) };
       });
     } catch (error) {

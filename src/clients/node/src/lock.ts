@@ -26,9 +26,15 @@ export async function withLock<L, T>(
 /** One acquisition of a lock, with a random owner name. */
 export class Holder {
   fence = 0n;
+  /** Aborted with a `LockLost` as soon as the lock may have another owner. */
   readonly lost: AbortController = new AbortController();
+  /** Aborted when the owner no longer needs the lock. */
   readonly #ended = new AbortController();
   readonly #claim: Claim;
+  /**
+   * The monotonic time at which the TTL ends. It is counted from when the latest successful request was sent, which is
+   * never later than the server counts it.
+   */
   #validUntil = 0;
   #renewal: Promise<void> | undefined;
   #renewalTimer: NodeJS.Timeout | undefined;
@@ -68,6 +74,7 @@ export class Holder {
 
   async #acquire(waitMs: number): Promise<void> {
     const deadline = performance.now() + waitMs;
+    // Whether an earlier request has found another owner, so that the backend must wait before it tries again.
     let isBusy = false;
 
     for (let attempt = 0; !this.#ended.signal.aborted; attempt++) {
@@ -102,6 +109,7 @@ export class Holder {
     return true;
   }
 
+  /** Records a successful request that was sent at `sent`, and schedules a renewal after a third of the TTL. */
   #extend(sent: number): void {
     if (this.#ended.signal.aborted || this.lost.signal.aborted) return;
     this.#validUntil = sent + this.ttlMs;
@@ -122,6 +130,7 @@ export class Holder {
       // The lock keeps its TTL after a refusal. It is not released yet, so that the work has time to stop.
       this.#lose(`its renewal was refused: ${error.message}`);
     });
+    // Undefined means that the renewal has failed. It is tried again soon, unless the lock has ended or is lost.
     if (fence === undefined) return this.#scheduleRenewal(this.ttlMs / 10);
     if (fence === this.fence) return this.#extend(sent);
 
@@ -135,6 +144,7 @@ export class Holder {
     this.lost.abort(new LockLost(`the lock "${this.name}" with fencing token ${this.fence} is lost: ${reason}`));
   }
 
+  /** Stops the renewal and releases the lock. Returns whether this owner still had it. */
   async #end(): Promise<boolean> {
     this.#ended.abort();
     clearTimeout(this.#renewalTimer);

@@ -29,7 +29,10 @@ export interface LoadCallOptions extends LoadOptions {
 
 /** The options for loading that only a constructor takes, and the defaults of the others. */
 export interface LoaderOptions extends LoadOptions {
-  /** The duration of a fill lease, which is renewed during the load. Default: 5 s. */
+  /**
+   * The duration of a fill lease, which is the exclusive right to load one missing key. It is renewed during the load.
+   * Default: 5 s.
+   */
   leaseMs?: number | undefined;
   /** Renewal stops after this time, so that a hung loader does not block its key forever. Default: 5 min. */
   loadMaxMs?: number | undefined;

@@ -5,7 +5,10 @@ import { AbortError, ignore } from "./errors.js";
 
 /** The longest delay of a timer. Node.js fires a timer with a longer delay immediately. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;
-/** The longest time for which one request waits on the server for a lock or a fill lease. */
+/**
+ * The longest time for which one request waits on the server for a lock or a fill lease (the exclusive right to load a
+ * missing key). A longer wait is a series of requests.
+ */
 export const WAIT_SLICE_MS = 1000;
 const BACKOFF_FIRST_MS = 50;
 const BACKOFF_MAX_MS = 400;

@@ -6,6 +6,7 @@ import type { Endpoint } from "./endpoint.js";
 import { EventStream } from "./events.js";
 import { type Body, isSuccess, type Response } from "./response.js";
 
+/** An upload may take one second for each MiB before the endpoint counts as silent. */
 const UPLOAD_MS_PER_BYTE = 1000 / 2 ** 20;
 /** In TLS 1.3, the server's rejection of a client certificate arrives after the client has finished its handshake. */
 const CERTIFICATE_ALERT = /alert.*(certificate|unknown.ca)/i;
@@ -66,6 +67,7 @@ export class Attempt {
     const isStream = status === 200 && progressMs !== undefined;
     const events = isStream ? await this.#openStream(message, progressMs) : undefined;
     const body = isStream ? {} : await this.#readBody(message);
+    // A success must have the expected field. For a watch, it must have opened the stream.
     if (isSuccess({ status, body }) && (expects ? !(expects in body) : progressMs !== undefined && !events)) {
       throw new Error(`the response with status ${status} is malformed; check that the endpoint is Quorate's HTTP API`);
     }
@@ -79,7 +81,10 @@ export class Attempt {
     return { status, headers, body, events, endpoint: this.endpoint, sentAt, durationMs, clusterTimeMs };
   }
 
-  /** A watch is open when its first event has arrived, which on a quiet prefix is the first `progress`. */
+  /**
+   * A watch is open when its first event has arrived. If no key changes, that is a `progress` event, which the node
+   * sends every `progressMs`.
+   */
   async #openStream(message: IncomingMessage, progressMs: number): Promise<EventStream> {
     const onBytes = () => (this.silentSince = performance.now() + progressMs);
     onBytes();

@@ -1,3 +1,6 @@
+// A load fetches a missing key with the application's loader. It needs the key's fill lease, which is the exclusive
+// right to do that, and which a fill token identifies. The fill is the write that stores the value with that token.
+
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Backend, Claim, Fill, Lookup } from "../backend.js";
 import { Breaker } from "../breaker.js";
@@ -112,6 +115,7 @@ export class HttpBackend implements Backend {
   /** Returns false if the fill token is no longer valid, which another attempt of this call may have caused. */
   async #sendWithToken(method: Request["method"], key: string, token: string, body?: Body): Promise<boolean> {
     const message = { ...this.dispatcher.forKey(method, keyBytes(key), { "X-Quorate-Fill": token }), body };
+    // A request with a fill token needs no idempotency key, so it is sent like a read.
     const reply = await this.dispatcher.read(message, this.dispatcher.limits());
     if (problemType(reply.response) === "version-mismatch") return false;
 
@@ -122,6 +126,7 @@ export class HttpBackend implements Backend {
   #forLock(method: Request["method"], name: string): Message {
     if (name === "") throw invalid("lock name", name, "at least one character");
     const path = `${this.dispatcher.path("locks")}/${percentEncode(keyBytes(name, "lock name"))}`;
+    // The cluster stores a lock as the key `lock:NAME`, so that key decides which nodes to prefer.
     return { method, path, key: Buffer.from(`lock:${name}`) };
   }
 
@@ -140,7 +145,10 @@ export class HttpBackend implements Backend {
     if (!isSuccess(response)) throw problemError(response, undefined);
   }
 
-  /** Reports the failure of a load's request. A full cache counts as unavailable, so that the load can fail open. */
+  /**
+   * Reports the result of a load's request to the breaker. A full cache counts as unavailable, so that the load can
+   * fail open, that is, call its loader without caching the result.
+   */
   #loading<T>(request: Promise<T>): Promise<T> {
     const reported = request.catch((error) => {
       throw isOutage(error) || error.status === INSUFFICIENT_STORAGE ? unavailable(error) : error;

@@ -6,7 +6,10 @@ import type { Operation, OperationResult } from "./types.js";
 /** What is known about one operation. A write is settled by a result that every later attempt would repeat. */
 type State = { operation: Operation; result?: Result; isSettled: boolean; mayBeApplied: boolean };
 
-/** Combines the results of the attempts of a batch. */
+/**
+ * Combines the results of the attempts of a batch. The whole batch is sent again, with the same idempotency key if it
+ * has a write, while one of its operations has a transient failure.
+ */
 export class BatchProgress {
   /** Whether a success had no usable results. Its attempt may have applied any of the writes. */
   isMalformed = false;
@@ -27,6 +30,7 @@ export class BatchProgress {
     const hasStatus = (body: { status?: unknown } | null) => typeof body?.status === "number";
     if (!Array.isArray(results) || results.length !== this.#states.length || !results.every(hasStatus)) {
       this.isMalformed = true;
+      // The empty list repeats the batch, without a failure that could demand a wait.
       return [];
     }
 

@@ -36,7 +36,10 @@ export class HedgeBudget {
     return true;
   }
 
-  /** Charges for a hedge beyond the burst, which the client may send once in each hedge delay. */
+  /**
+   * Charges for a hedge beyond the burst, which the client may send once in each hedge delay (the silence after which a
+   * call hedges). A call requests that only after half of its timeout has passed.
+   */
   tryOverdraft(now: number): boolean {
     if (now < this.#nextOverdraftAt) return false;
     this.#nextOverdraftAt = now + this.hedgeDelayMs;
@@ -49,6 +52,7 @@ export class HedgeBudget {
     this.#pay(hedges * HEDGE_COST);
   }
 
+  /** Cancels the debt after a call with an overdraft has bypassed a silent node, because the cluster is not slow. */
   clear(): void {
     this.#pay(this.#debt);
   }

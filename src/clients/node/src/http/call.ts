@@ -13,19 +13,24 @@ import { isStored, isSuccess, isTransient, outcomeOf, problemType, retryAfterMs 
 import type { Response, Result } from "./response.js";
 
 export const BACKOFF_FIRST_MS = 20;
+/** The limit for one call. To send a further attempt, the call abandons its second oldest. */
 const IN_FLIGHT_MAX = 8;
+/** How often a call that the hedge budget has refused tries again. */
 const BUDGET_POLL_MS = 50;
 
 /** The state that the calls of one client share. */
 export interface Shared {
   connections: Connections;
   budget: HedgeBudget;
+  /** The estimate of the cluster's replicated clock, which the responses update. */
   clock: ClusterClock;
+  /** The silence after which a call hedges. */
   hedgeDelayMs: number;
 }
 
 /** The limits of a call. They also apply to the requests that prepare it, such as a probe. */
 export interface Limits {
+  /** In milliseconds of `performance.now()`, like every point in time in this file. */
   deadline: number;
   timeoutMs: number;
   signal?: AbortSignal | undefined;
@@ -46,6 +51,7 @@ export interface Plan extends Limits {
   examine?: ((response: Response) => true | Result[] | undefined) | undefined;
   /** Set for a call that is never hedged. */
   unhedged?: {
+    /** When a transient failure is retried. `if-not-applied` requires that no attempt can have taken effect. */
     retries: "always" | "if-not-applied" | "never";
     /** Returns the one of these endpoints that responds to a probe. */
     probe?: (endpoints: Endpoint[]) => Promise<Endpoint>;
@@ -57,7 +63,10 @@ export interface Plan extends Limits {
 /** The response that has ended a call, which may be a refusal. `outcome` covers all attempts of a write. */
 export type Reply = { response: Response; outcome: Outcome | undefined; attempts: number };
 
-/** What one call has experienced at one endpoint. */
+/**
+ * What one call has experienced at one endpoint: the number of attempts, the end of the wait that a 503 has requested,
+ * and whether a certificate was rejected.
+ */
 type Visits = { count: number; notBefore: number; isRejected: boolean };
 
 /** Sends the attempts of a call. Rejects with a `QuorateError` if the call ends without a response. */
@@ -73,7 +82,9 @@ class Call {
   #inFlight: Attempt[] = [];
   #attempts = 0;
   #hedges = 0;
+  /** Whether one of the hedges has exceeded the budget, which is allowed in the second half of the timeout. */
   #hasOverdraft = false;
+  /** The number of retries at an endpoint that had already been tried. Each doubles the backoff, up to a limit. */
   #backoffs = 0;
 
   /** Set while a retry is due: the end of its backoff. */
@@ -83,7 +94,9 @@ class Call {
   /** Set when no more attempts may be sent: the end of the wait for those in flight. */
   #stopAt: number | undefined;
 
+  /** Whether a request may have reached an endpoint. It decides between `TimeoutError` and `ConnectionError`. */
   #wasSent = false;
+  /** Whether an attempt may have taken effect, which makes the outcome of a write `unknown`. */
   #mayBeApplied = false;
   #refusal: Response | undefined;
   #networkError: Error | undefined;
@@ -227,7 +240,8 @@ class Call {
     this.#inFlight = this.#inFlight.filter((other) => other !== attempt);
     this.#wasSent = true;
 
-    // A discovered address that belongs to another cluster must not set the clock.
+    // A discovered address, which has a `clusterId`, responds with 421 if it belongs to another cluster. Such a
+    // response must not set the clock.
     const { endpoint, status } = response;
     const isForeign = status === 421 && endpoint.clusterId !== undefined;
     const mayRetry = isForeign || isTransient(status, problemType(response));
@@ -257,6 +271,7 @@ class Call {
     const visits = this.#visitsTo(endpoint);
     for (const failure of failures) {
       const notBefore = now + (retryAfterMs(failure) ?? 0);
+      // A 503 describes one node. Other refusals, such as a rate limit, would be the same at every node.
       if (failure.status === 503) visits.notBefore = Math.max(visits.notBefore, notBefore);
       else this.#notBefore = Math.max(this.#notBefore, notBefore);
     }
@@ -289,10 +304,13 @@ class Call {
   }
 
   #succeed(response: Response, hasOvertaken: boolean): void {
+    // A response that has overtaken an earlier attempt shows that one node was silent, and not that the cluster is
+    // slow. The hedges are then not charged.
     if (hasOvertaken && this.#hasOverdraft) this.shared.budget.clear();
     else if (hasOvertaken) this.shared.budget.refund(this.#hedges);
 
     const outcome = this.#end();
+    // A refusal that is stored under the idempotency key is the result of all attempts, so its outcome is the call's.
     const isSettledRefusal = outcome && isStored(response) && !isSuccess(response);
     this.resolve({ response, outcome: isSettledRefusal ? outcomeOf(response) : outcome, attempts: this.#attempts });
   }
@@ -309,6 +327,7 @@ class Call {
   }
 
   #abort(error: AbortError): void {
+    // By the documented rule, an aborted write is `unknown` even if nothing was sent.
     this.#mayBeApplied = true;
     this.#throw(error);
   }

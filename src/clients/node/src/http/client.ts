@@ -25,6 +25,7 @@ const SET_OPTIONS = [...SWAP_OPTIONS, "ifVersion", "ifAbsent", "ifPresent"];
 
 const PAGE_SIZE_MAX = 1000;
 const VOTER_CHANGE_TIMEOUT_MS = 60_000;
+/** How often a change of voters, which runs in the cluster as an operation with an id, is checked for its end. */
 const OPERATION_POLL_MS = 100;
 
 type Headers = Record<string, string>;
@@ -32,6 +33,8 @@ type Headers = Record<string, string>;
 /**
  * A client of Quorate's HTTP API. It retries and hedges each call until its deadline, so the failure of one node is
  * not visible, and the cluster applies each write at most once.
+ *
+ * To hedge means to send the request again, preferably to another node, while the first attempt is still silent.
  *
  * A call that fails throws a `QuorateError`, whose `outcome` shows whether a write may have happened. An invalid
  * argument is a `TypeError`. Create one client and share it. It connects on demand, and does not keep the process
@@ -91,7 +94,7 @@ export class Client extends LoadingCache {
   }
 
   /**
-   * Deletes a key, and rejects the fill of a load in flight. Returns whether the key existed.
+   * Deletes a key, and keeps a load in flight from storing its value. Returns whether the key existed.
    *
    * @throws `ProblemError` of the type `version-mismatch` if `ifVersion` is false.
    */
@@ -307,6 +310,7 @@ export class Client extends LoadingCache {
     bodyOf(await this.#dispatcher.writeUnhedged(message, limits, "always"));
   }
 
+  /** Returns the lock for `withLock`'s body. Its writes carry the fencing token, so they are refused after a loss. */
   #lock(holder: Holder): ClientLock {
     const fence = { "X-Quorate-Fence": `${percentEncode(holder.name)}=${holder.fence}` };
     const fenced = async <T>(write: () => Promise<T>): Promise<T> => {

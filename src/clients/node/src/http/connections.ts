@@ -14,7 +14,7 @@ export interface Request {
   body?: Buffer | undefined;
   /** A field of the body of every success. A success without it is malformed. */
   expects?: string | undefined;
-  /** Whether to leave out the token. */
+  /** Whether to leave out the bearer token, which is the client's credential. */
   isAnonymous?: boolean;
   /** Whether the process may exit while the request is in flight. */
   isBackground?: boolean;
@@ -42,6 +42,7 @@ export class Connections {
   open(endpoint: Endpoint, request: Request): http.ClientRequest {
     const headers: http.OutgoingHttpHeaders = { ...request.headers };
     if (this.#token !== undefined && !request.isAnonymous) headers["Authorization"] = `Bearer ${this.#token}`;
+    // A node of another cluster refuses a request with this header. Only a discovered address has a `clusterId`.
     if (endpoint.clusterId !== undefined) headers["X-Quorate-Cluster-Id"] = endpoint.clusterId;
     if (request.body) {
       headers["Content-Type"] = "application/json";

@@ -7,6 +7,7 @@ import { isSuccess } from "./response.js";
 import { slotOf } from "./slot.js";
 
 const REFRESH_MS = 10_000;
+/** The shorter interval that applies if an endpoint has failed since the latest refresh began. */
 const REFRESH_AFTER_FAILURE_MS = 1000;
 const VERIFY_TIMEOUT_MS = 2000;
 
@@ -42,6 +43,7 @@ export class Discovery {
 
   /** Returns the order of preference for a call, and starts a refresh if one is due. */
   endpointsFor(key: Buffer | undefined): Endpoint[] {
+    // No route contains -1, so a call without a key has no preferred nodes.
     const slot = key ? slotOf(key) : -1;
     const route = this.#routes.find(({ first, last }) => first <= slot && slot <= last);
     const preferred = route ? [...route.leader, ...shuffled(route.replicas)] : [];
@@ -99,13 +101,17 @@ export class Discovery {
     } catch {
       return undefined;
     }
+    // The client's token must not travel in plain text if the application has chosen TLS.
     if (!endpoint.isTls && this.given.some(({ isTls }) => isTls)) return undefined;
 
     const known = [...this.given, ...this.#nodes.filter((node) => node.clusterId === clusterId)];
     return known.find((other) => other.url === endpoint.url) ?? endpoint;
   }
 
-  /** Trusts an address once it has shown the id of the cluster, to a request without the token. */
+  /**
+   * Trusts an address once it has shown the id of the cluster. The address may belong to another cluster, so this
+   * request does not carry the client's bearer token.
+   */
   async #verify(node: Endpoint): Promise<void> {
     this.#verifying.add(node);
     const attempt = new Attempt(this.shared.connections, node, READYZ);

@@ -15,6 +15,7 @@ import { keyLocation, percentEncode } from "./values.js";
 
 /** The cluster refuses a write whose validity (the time for which it may be executed) exceeds ten minutes. */
 const WRITE_TIMEOUT_MAX_MS = 9 * 60_000;
+/** A write stays valid for this long after the deadline of its call. */
 const VALIDITY_MARGIN_MS = 2000;
 const SERVER_TIMEOUT_MAX_MS = 60_000;
 /** The share of a call's timeout that a node gets, so that it reports a failure before the deadline. */
@@ -22,6 +23,7 @@ const SERVER_TIMEOUT_SHARE = 0.8;
 /** The node's share of the timeout of a call that is never hedged. The rest leaves time to try a second node. */
 export const UNHEDGED_TIMEOUT_SHARE = 0.5;
 
+/** A probe finds a node that responds, and learns the cluster time, which is the cluster's replicated clock. */
 const PROBE: Request = { method: "GET", path: "/readyz", isAnonymous: true };
 
 /** The request of a call, before it is encoded. */
@@ -99,12 +101,18 @@ export class Dispatcher {
     return { method, key, path: `${this.path("kv")}/${segment}`, headers: { ...headers, ...extraHeaders } };
   }
 
-  /** Sends a hedged call without an idempotency key: a read, or a request with a fill token. */
+  /**
+   * Sends a hedged call without an idempotency key: a read, or a request with a fill token, which identifies the
+   * exclusive right to load a missing key. The write with that token succeeds only once, so it is safe to repeat.
+   */
   read(message: Message, limits: Limits): Promise<Reply> {
     return execute(this.#shared, this.#plan(message, limits));
   }
 
-  /** Sends a hedged call that the cluster executes at most once. */
+  /**
+   * Sends a hedged call that the cluster executes at most once. The call states the cluster time until which it is
+   * valid, so that the cluster can refuse later attempts and forget its idempotency key.
+   */
   async write(message: Message, limits: Limits): Promise<Reply> {
     const timeoutMs = Math.min(limits.timeoutMs, WRITE_TIMEOUT_MAX_MS);
     const deadline = limits.deadline - (limits.timeoutMs - timeoutMs) + (message.waitMs ?? 0);
@@ -141,6 +149,7 @@ export class Dispatcher {
   async probe({ deadline, timeoutMs, signal }: Limits, endpoints = this.#endpointsFor(undefined)): Promise<Response> {
     const examine = (response: Response) => {
       if (response.clusterTimeMs !== undefined) return true;
+      // The empty list retries a success that lacks the time. A refusal is left to the general rules.
       return isSuccess(response) ? [] : undefined;
     };
 

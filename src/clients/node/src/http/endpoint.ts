@@ -17,7 +17,10 @@ export class Endpoint {
   failedAt = -Infinity;
   #avoidUntil = 0;
 
-  /** A discovered address has a `clusterId`, which is the id that it must show. */
+  /**
+   * An address from the client's options has no `clusterId`. One that was discovered in the cluster's topology may
+   * belong to another cluster, so it has the id that it must show in a response before it is trusted.
+   */
   constructor(text: string, readonly clusterId?: string) {
     const hasScheme = text.includes("://");
     const full = hasScheme ? text : `http://${text}`;

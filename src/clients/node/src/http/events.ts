@@ -3,6 +3,7 @@ import { parseJson } from "../json.js";
 import { SilenceTimer } from "../waiting.js";
 import type { Body } from "./response.js";
 
+/** A healthy node sends a `progress` event every 500 ms, so a stream that is silent for this long is broken. */
 const SILENCE_MAX_MS = 2000;
 
 export type ServerEvent = { type: string; id: string | undefined; data: Body };

@@ -6,6 +6,7 @@ import { type Body, isRefusal, isSuccess, problemError, type Result } from "./re
 import type { Comparison, IncrementOptions, Operation, OperationResult, ValueOptions, WriteResult } from "./types.js";
 import { entryOf, keyFields, valueFields } from "./values.js";
 
+/** The fields that each operation may have besides `op` and `key`. */
 const FIELDS: Record<Operation["op"], string[]> = {
   get: [],
   set: ["value", "ttlMs", "tags", "ifVersion", "ifAbsent"],
@@ -30,6 +31,7 @@ export function setFields(value: unknown, { ttlMs, tags }: ValueOptions): Body {
 export function incrementFields({ by = 1, ttlMs }: IncrementOptions): Body {
   const isValid = typeof by === "bigint" ? BigInt.asIntN(64, by) === by : Number.isSafeInteger(by);
   if (!isValid) throw invalid("by", by, "a safe integer, or a signed bigint of 64 bits");
+  // `init` is the value from which a missing key starts.
   return { op: "incr", by, init: 0, ttl_ms: ttl("ttlMs", ttlMs, 1) };
 }
 
@@ -66,6 +68,7 @@ export function encodeOperation(ns: string, operation: Operation): Body {
 
 export function encodeComparison(ns: string, comparison: Comparison): Body {
   const hasVersion = "version" in record(comparison, ["key", "version", "present"]);
+  // `in` binds more tightly than `===`, so this refuses a comparison with both fields or with neither.
   if (hasVersion === "present" in comparison) throw invalid("comparison", comparison, "either version or present");
 
   const body = { ns, ...keyFields(comparison.key) };

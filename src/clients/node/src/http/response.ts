@@ -18,8 +18,10 @@ export interface Result {
 export interface Response extends Result {
   headers: IncomingHttpHeaders;
   endpoint: Endpoint;
+  /** When the request was started, in milliseconds of `performance.now()`. */
   sentAt: number;
   durationMs: number;
+  /** The node's reading of the cluster's replicated clock, if the response has one. */
   clusterTimeMs: number | undefined;
   /** The open stream of a watch. */
   events: EventStream | undefined;
@@ -41,6 +43,10 @@ export function problemType({ body: { type } }: Result): string | undefined {
   return typeof type === "string" && type.startsWith(PROBLEM_PREFIX) ? type.slice(PROBLEM_PREFIX.length) : undefined;
 }
 
+/**
+ * Returns whether a refusal is retried. `origin-failed` is not, although its status is 502: it reports that the node
+ * could not fetch the key from the namespace's origin server.
+ */
 export function isTransient(status: number, type: string | undefined): boolean {
   return TRANSIENT_STATUSES.includes(status) && type !== "origin-failed";
 }

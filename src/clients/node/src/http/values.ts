@@ -6,6 +6,7 @@ import { invalid } from "../options.js";
 import type { Body } from "./response.js";
 import type { Entry, Key, Value } from "./types.js";
 
+/** 1 to 1,024 printable ASCII characters other than `/`, except the names `.` and `..`. */
 const PATH_KEY = /^(?!\.\.?$)[ -.0-~]{1,1024}$/;
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
@@ -27,6 +28,7 @@ export function prefixText(prefix: Key): string {
 export function percentEncode(text: Key): string {
   const bytes = Buffer.from(text).toString("latin1");
   const escape = (byte: string) => `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
+  // The dots of `.` and `..` are escaped too, because those segments have a meaning in a path.
   return bytes.replace(/^\.\.?$/.test(bytes) ? /\./g : /[^\w.~-]/g, escape);
 }
 
@@ -68,6 +70,7 @@ export function valueOf(body: Body): Value {
   // application cannot mistake those strings for text.
   if (body.value_b64 !== undefined) return { value_b64: body.value_b64 };
 
+  // A string with a content type stands for stored bytes that are valid UTF-8, such as those from a Redis client.
   return typeof body.value === "string" && body.content_type !== undefined ? Buffer.from(body.value) : body.value;
 }
 

@@ -6,13 +6,17 @@ import type { EventStream, ServerEvent } from "./events.js";
 import type { Watch, WatchEvent } from "./types.js";
 import { keyOf, valueOf } from "./values.js";
 
+/** The interval of the node's `progress` events. Each states that all changes up to `age_ms` ago have been sent. */
 const PROGRESS_MS = 500;
 /** The watch reconnects when its node's `progress` events have reported more than this lag for this long. */
 const LAG_MAX_MS = 2000;
 
 type Stream = { events: EventStream; endpoint: Endpoint };
 
-/** A watch that resumes from its cursor at another node when its own fails. */
+/**
+ * A watch that resumes at another node when its own fails. It resumes from its cursor, which is the position of the
+ * latest event in the stream of changes.
+ */
 export class ResumingWatch implements Watch {
   readonly #dispatcher: Dispatcher;
   readonly #prefix: string | undefined;
@@ -68,6 +72,7 @@ export class ResumingWatch implements Watch {
     if (this.#cursor !== undefined) message.headers = { "Last-Event-ID": this.#cursor };
 
     const reply = await this.#dispatcher.read(message, { ...this.#limits, deadline, signal: this.#closed.signal });
+    // This throws if the node has refused the watch.
     bodyOf(reply);
 
     const { events, endpoint } = reply.response;

@@ -25,7 +25,7 @@ export const json: Serializer = {
   },
 };
 
-// Sets KEYS[2] only if the lock KEYS[1] still has the fencing token ARGV[1].
+// Sets KEYS[2] only if the lock KEYS[1], which is stored as a JSON object, still has the fencing token ARGV[1].
 // The token is compared as text, because Lua's numbers are floats.
 const FENCED_SET = `
 local lock = redis.call('GET', KEYS[1])
@@ -35,7 +35,10 @@ return 1`;
 
 /** An integer in a reply is a string if ioredis has the option `stringNumbers`. */
 type Integer = number | string;
-/** The reply to `CACHE.GET`. */
+/**
+ * The reply to `CACHE.GET`. A positive token grants the fill lease, which is the exclusive right to load the key. The
+ * token is null while another caller has the lease, and otherwise 0. No data with the token 0 is a cached absence.
+ */
 type Reply = [data: Buffer | null, token: Integer | null];
 
 const tokenOf = ([, token]: Reply) => (Number(token) > 0 ? `${token}` : undefined);
@@ -66,6 +69,7 @@ export class RedisBackend implements Backend {
     const name = this.prefix + key;
     const command: Command = ["CACHE.GET", name, "FILL", `${leaseMs}`];
     if (call.refreshMs > 0) command.push("REFRESH", `${call.refreshMs}`);
+    // A lease that is granted after the command has timed out would stay unused, so it is released.
     const onLate = (reply: Reply) => tokenOf(reply) && this.releaseLease(key, `${reply[1]}`).catch(ignore);
 
     for (let hasDiscarded = false; ; hasDiscarded = true) {
@@ -109,6 +113,10 @@ export class RedisBackend implements Backend {
     return this.#acquire(claim, isBusy ? wait : undefined);
   }
 
+  /**
+   * `LOCK.ACQUIRE` by the same owner renews the lock. If the lock was lost, the result is null or a new fencing token,
+   * which the caller detects.
+   */
   renewLock(claim: Claim): Promise<bigint | null> {
     return this.#acquire(claim);
   }

@@ -46,14 +46,19 @@ export class Cache extends LoadingCache {
     this.#backend = backend;
   }
 
-  /** Removes the values with any of these tags, and rejects their loads in flight. It never fails open. */
+  /**
+   * Removes the values with any of these tags, and rejects their loads in flight. If the cache is unavailable, it
+   * throws even with `failOpen`.
+   */
   async invalidate(tags: Tags): Promise<void> {
     if (arguments.length > 1) throw invalid("arguments", [...arguments], "one tag or one list of tags");
     const names = list("tag", tags);
     if (names.length > 0) await this.#backend.invalidate(names);
   }
 
-  /** Removes these keys, and rejects their loads in flight. It never fails open. */
+  /**
+   * Removes these keys, and rejects their loads in flight. If the cache is unavailable, it throws even with `failOpen`.
+   */
   async delete(keys: string | Iterable<string>): Promise<void> {
     if (arguments.length > 1) throw invalid("arguments", [...arguments], "one key or one list of keys");
     await Promise.all(list("key", keys).map((key) => this.#backend.delete(key)));

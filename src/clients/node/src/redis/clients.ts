@@ -11,6 +11,10 @@ export interface RedisClient {
 /** The option of node-redis that decodes RESP's bulk strings as buffers. */
 const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
 
+/**
+ * Gives all supported clients one interface. It recognises the kind of client by its properties: `masters` is a cluster
+ * client of node-redis, `getSentinelNode` is its Sentinel client, and `createBuiltinCommand` is ioredis.
+ */
 export class Adapter {
   /** The client's `keyPrefix`, which `send` does not apply. */
   readonly prefix: string;
@@ -34,6 +38,7 @@ export class Adapter {
     if (client.masters) {
       // Unlike the other clients, this one rejects the commands that are queued for a node when it removes that node.
       // Every command of this package is safe to repeat.
+      // The argument `false`, here and below, means that the command is not read-only.
       const send = (): Promise<T> => client.sendCommand(key, false, command, AS_BUFFERS);
       return send().catch((error) => (error?.message === "Disconnects client" ? send() : Promise.reject(error)));
     }

@@ -3,10 +3,14 @@ import { ignore, unavailable } from "../errors.js";
 import { backoff, until, type Wait, WAIT_SLICE_MS } from "../waiting.js";
 import type { Adapter } from "./clients.js";
 
+/** The codes of the error replies that mean that the cache is unavailable for now. */
 const UNAVAILABLE = /^(LOADING|CLUSTERDOWN|TRYAGAIN|MASTERDOWN|UNKNOWN|BUSY|THROTTLED|OOM)\b/;
 /** An error reply starts with its code. The clients' own errors, which are about connections, do not. */
 const ERROR_REPLY = /^[A-Z]{3,}( |$)/;
-/** Longer than the backoff, so that a waiter finds the connection that was opened for it. */
+/**
+ * An idle duplicate is closed after this time. It is longer than the backoff, so that a waiter finds the connection
+ * that was opened for it.
+ */
 const IDLE_MS = 500;
 
 export type Command = [name: string, ...args: (string | Buffer)[]];
@@ -33,6 +37,7 @@ export class Transport {
   async #wait<T>(key: string | undefined, command: Command, wait: Wait, onLate?: OnLate<T>): Promise<T> {
     const connection = this.#take();
     if (connection) {
+      // The wait must end well before this transport or the client takes the silence for a failure.
       const waitMs = until(wait.deadline, Math.min(WAIT_SLICE_MS, this.timeoutMs / 2, this.shared.timeoutMs / 2));
       try {
         const reply = await this.#limit(connection.send<T>(key, [...command, "WAIT", `${waitMs}`]), onLate);
