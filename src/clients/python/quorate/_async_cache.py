@@ -72,6 +72,7 @@ class BaseCache:
         settings = self._settings(**options)
         outage = self._backend.outage() if settings.fail_open else None
         reply: Any = outage or (await self._backend.read([key], settings))[0]
+        # A reply is an error, or the data and a fill token. The token 0 means a hit or a cached absence.
         if not isinstance(reply, Exception) and reply[1] == 0:
             try:
                 return cast(T, settings.loads(reply[0]))

@@ -196,7 +196,8 @@ class Client(BaseCache):
     async def invalidate_prefix(self, prefix: Key) -> None:
         """Removes the keys that begin with a prefix, which must be UTF-8. An empty prefix matches the whole namespace.
 
-        Like `invalidate`, it is never hedged. If it fails with the outcome `unknown`, call it again.
+        Like `invalidate`, it is not sent to a second node while the first is silent. If it fails with the outcome
+        `unknown`, call it again.
         """
         await api.invalidate_prefix(self._transport, prefix)
 

@@ -32,8 +32,9 @@ class BaseLock:
         # The TTL is counted from when a request was sent, which is never later than the server counts it.
         self._expires_at = -math.inf
         self._refusal: Exception | None = None
+        # The first acquisition takes it for good, so that this object is used only once.
         self._unused = threading.Lock()
-        self._stopped = runtime.event()
+        self._stopped = runtime.event()  # It is set when the owner no longer needs the lock.
         self._renewal_ended = runtime.event()
 
     def check(self) -> None:
@@ -123,6 +124,7 @@ class BaseLock:
         # Only the first reply can prove a loss, because a failed attempt may have released the lock.
         reply = first_reply = await self._backend.release_lock(self.name, self._owner)
         while isinstance(reply, CacheUnavailable) and monotonic() < deadline:
+            # This event is never set, so this only sleeps.
             await self._runtime.wait(self._runtime.event(), _RETRY_SECONDS)
             reply = await self._backend.release_lock(self.name, self._owner)
         if expired or first_reply is False or self.lost.is_set():

@@ -36,7 +36,9 @@ class Options(TypedDict, total=False):
 
 class LoadOptions(Options, total=False):
     lease: Duration
-    """The duration of a fill lease, which is renewed during a load: 5 seconds by default, and at most 60."""
+    """The duration of a fill lease, which is the exclusive right to load one missing key. It is renewed during a load,
+    and lasts 5 seconds by default, and at most 60.
+    """
     load_max: Duration
     """Renewal stops after this time, so that a hung loader does not block its key: 300 seconds by default."""
 

@@ -28,13 +28,15 @@ _loading: ContextVar[frozenset[tuple[Hashable, Key]]] = ContextVar("quorate_load
 class Flight:
     """The callers in this process that wait for one key. Without an accepted fill or an error, they read again."""
 
-    ended: Any
-    accepted: bool = False
+    ended: Any  # An event of the runtime, which is set when the wait is over.
+    accepted: bool = False  # Whether the cluster has accepted the fill, so that the waiters can use `data`.
     data: bytes | None = None
     error: Exception | None = None
 
 
 class Flights:
+    """The flights of this process, by key and `scope`. Backends with equal scopes share their loads."""
+
     def __init__(self) -> None:
         self._mutex = threading.Lock()
         self._table: dict[tuple[Hashable, Key], Flight] = {}
@@ -74,6 +76,11 @@ class Read:
     discarded: set[Key] = field(default_factory=set)  # The keys whose unreadable value this call has deleted.
 
     async def request(self, keys: list[Key]) -> dict[Key, Any]:
+        """Reads the keys. Each reply is an exception, or a pair of the data and a token.
+
+        A positive token grants the lease, and None means that another caller has it. The token 0 means a hit, or
+        without data that the key is cached as absent.
+        """
         if self.settings.fail_open and (outage := self.backend.outage()):
             return dict.fromkeys(keys, outage)
         return dict(zip(keys, await self.backend.read(keys, self.settings)))
@@ -189,6 +196,7 @@ class Read:
             loaded = await self._load(list(self.leases))
             self.values |= {key: self.settings.loads(data) for key, data in loaded.items()}
         except Exception as error:
+            # A key that has both a lease and a value is only being refreshed before its expiry.
             refreshing = all(key in self.values for key in self.leases)
             await self._release(error)
             if not refreshing:
@@ -225,6 +233,7 @@ class Read:
 
     async def _renew(self, leases: dict[Key, int], finished: Any) -> None:
         deadline = monotonic() + self.settings.load_max_ms / 1000
+        # The leases are renewed after each third of their duration. After `load_max`, they count as lost.
         while leases and not await self.backend.runtime.wait(finished, self.settings.lease_ms / 3000):
             replies: list[bool | Exception] = [False] * len(leases)
             if monotonic() < deadline:

@@ -1,4 +1,8 @@
-"""The backend for a redis-py client. No other module imports redis-py, which is an optional dependency."""
+"""The backend for a redis-py client. No other module imports redis-py, which is an optional dependency.
+
+It sends the commands of loads and locks. A fill lease is the exclusive right to load one missing key, and a fill stores
+the result with the lease's token. Except for `delete`, the methods return their errors instead of raising them.
+"""
 
 import inspect
 import random
@@ -83,6 +87,8 @@ class RedisBackend(Backend):
         return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms, *(("WAIT", wait_ms) if wait_ms > 0 else ()))
 
     async def renew_lock(self, name: str, owner: str, ttl_ms: int, fence: int) -> Any:
+        # LOCK.ACQUIRE by the same owner renews the lock, and takes no fencing token. If the lock was lost, it returns
+        # None or a new token, which the caller detects by comparing it with `fence`.
         return await self._send("LOCK.ACQUIRE", name, owner, ttl_ms)
 
     async def release_lock(self, name: str, owner: str) -> bool | Exception:
@@ -132,6 +138,7 @@ class RedisBackend(Backend):
             except Exception as error:
                 if not _is_pool_full(error) or monotonic() >= deadline:
                     raise
+            # This event is never set, so this only sleeps.
             await self.runtime.wait(self.runtime.event(), random.uniform(pause / 2, pause))
             pause = min(2 * pause, pause_max)
 

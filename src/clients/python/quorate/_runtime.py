@@ -42,6 +42,7 @@ class Runtime:
         return task
 
     async def shield(self, work: Coroutine[Any, Any, T]) -> T:
+        """Awaits work that continues even if the calling task is cancelled."""
         return cast(T, await asyncio.shield(self.spawn(work)))
 
 

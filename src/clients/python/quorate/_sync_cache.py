@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_POOL_WAIT_SECONDS = 10
+_POOL_WAIT_SECONDS = 10  # How long a command retries while the connection pool of redis-py is full.
 
 
 class Lock(BaseLock):

@@ -13,7 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from . import Cache, WaitTimeout
 from ._breaker import Breaker
 
-_breakers: dict[tuple[str, str], Breaker] = {}
+_breakers: dict[tuple[str, str], Breaker] = {}  # One circuit breaker for each server and set of options.
 
 
 class QuorateCache(RedisCache):

@@ -19,7 +19,7 @@ import quorate.asyncio
 
 URL = os.environ["QUORATE_URL"]
 DEADLINE_SECONDS = 10
-# A call with these options neither hedges nor ends during a test.
+# A call with these options neither sends a second attempt (a hedge) nor ends during a test.
 PATIENT = {"timeout": 600, "hedge_delay": 600}
 
 
@@ -121,6 +121,7 @@ class AsyncTests(unittest.IsolatedAsyncioTestCase):
         """The HTTP library would repeat a request on a reused connection, and report only the second failure."""
 
         async def serve(reader, writer):
+            # The first request is the probe, from which the client learns the cluster's clock. The second is the write.
             await reader.readuntil(b"\r\n\r\n")
             writer.write(b"HTTP/1.1 200 OK\r\nX-Quorate-Cluster-Time-Ms: 1\r\nContent-Length: 0\r\n\r\n")
             await reader.readuntil(b"\r\n\r\n")

@@ -50,6 +50,7 @@ class BudgetTests(unittest.TestCase):
             budget.start_call()
         for _ in range(70):
             budget.end_call()
+        # The burst, which is the most hedges (extra attempts) that may be sent at once, is 10 plus the calls in flight.
         self.assertEqual(self.exhaust(budget), 10 + 30)
 
     def test_ten_calls_pay_for_one_hedge(self):
@@ -77,6 +78,7 @@ class ScheduleTests(unittest.TestCase):
         self.assertIs(self.schedule.choose(0, in_flight=[self.b]), self.a)
 
     def test_only_a_503_leaves_the_other_endpoints_available(self):
+        # `choose` returns an endpoint, or else the time at which to choose again: 2 s, as the refusal has requested.
         for status, expected in [(503, self.b), (429, 2)]:
             schedule = Schedule([self.a, self.b])
             schedule.record_attempt(self.a)

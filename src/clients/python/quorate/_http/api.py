@@ -179,6 +179,7 @@ async def scan_page(
     def parse(response: Response) -> tuple[list[Entry], str | None]:
         page = response.json()
         entries = map(encoding.read_entry, page["entries"])
+        # The query has only the part of the prefix that is UTF-8, so the rest is compared here.
         return [entry for entry in entries if encoding.key_bytes(entry.key).startswith(start)], page["cursor"]
 
     limit = encoding.integer("page_size", page_size, least=1, most=_PAGE_SIZE_MAX)
@@ -231,6 +232,11 @@ async def remove_voter(transport: Transport, group: int, node: int, timeout: Dur
 
 
 class _Progress(NamedTuple):
+    """The state of a change of voters, which runs in the cluster as an operation with an id.
+
+    `problem` is used only if the operation has failed.
+    """
+
     id: str
     state: str
     problem: dict[str, Any]
@@ -246,6 +252,7 @@ class _Progress(NamedTuple):
 async def _change_voters(transport: Transport, method: str, path: str, body: bytes | None, timeout: Duration) -> None:
     seconds = milliseconds("timeout", timeout) / 1000
     deadline = monotonic() + seconds
+    # As in `hedged_target`, the node gets four fifths of the time, so that it responds before the deadline.
     query = f"&wait={encoding.duration(seconds * 0.8)}"
     request = Request(Kind.WRITE, method, target(path, seconds * 0.8, query), _Progress.parse, body=body)
     progress = await transport.send_unhedged(request, deadline, retries_unknown=False)
@@ -260,6 +267,7 @@ async def _change_voters(transport: Transport, method: str, path: str, body: byt
             progress = (await transport.send(poll, deadline)).value
 
         if progress.state != "done":
+            # The status is that of the response which has reported the failed operation.
             raise refusals.from_problem(200, progress.problem)
     except Error as error:
         error.outcome = "unknown"

@@ -1,4 +1,8 @@
-"""The backend that sends the requests of loads and locks over HTTP, and records their failures in the breaker."""
+"""The backend that sends the requests of loads and locks over HTTP, and records their failures in the breaker.
+
+A load needs the key's fill lease, which is the exclusive right to load it, and stores its result with a fill. While the
+circuit breaker is open, a load with `fail_open` fails open: it calls its loader without using the cache.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
@@ -16,7 +20,7 @@ from .transport import Transport
 T = TypeVar("T")
 Item = TypeVar("Item")
 Work: TypeAlias = Callable[[Transport], Coroutine[Any, Any, T]]
-_BLOCK_SECONDS = 1
+_BLOCK_SECONDS = 1  # The longest time for which one request waits at the server for a lease or a lock.
 _CONCURRENT_KEYS_MAX = 32  # Each key of a batch needs requests of its own, and so a connection.
 
 

@@ -15,9 +15,9 @@ _BURST_HEDGES_MIN = 10
 
 class Budget:
     def __init__(self, hedge_delay: float) -> None:
-        self._hedge_delay = hedge_delay
+        self._hedge_delay = hedge_delay  # The seconds of silence after which a call hedges.
         self._debt = 0
-        self._calls = 0
+        self._calls = 0  # The calls in flight.
         self._calls_peak = 0  # The most calls that have been in flight at once since the debt was last zero.
         self._forced_at = -math.inf
 
@@ -49,7 +49,9 @@ class Budget:
         return True
 
     def refund(self, hedges: int) -> None:
+        """Refunds hedges that have only bypassed a silent node, and so have added no load."""
         self._debt = max(0, self._debt - hedges * _HEDGE_COST)
 
     def clear(self) -> None:
+        """Cancels the debt after a forced hedge has bypassed a silent node, because the cluster is not slow."""
         self._debt = 0

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _ATTEMPTS_IN_FLIGHT_MAX = 8
-_BUDGET_POLL_SECONDS = 0.05
-_UPLOAD_BYTES_PER_SECOND = 1 << 20
-_AVOIDED_STATUSES = {500, 502, 503, 504}
+_BUDGET_POLL_SECONDS = 0.05  # How often a call that the hedge budget has refused tries again.
+_UPLOAD_BYTES_PER_SECOND = 1 << 20  # The time that a body needs at this rate does not count as silence.
+_AVOIDED_STATUSES = {500, 502, 503, 504}  # After these, the client's calls prefer other endpoints for a while.
 
 
 class Incomplete(Exception):
@@ -46,7 +46,7 @@ class _Attempt:
 
     def __init__(self, endpoint: Endpoint, silent_from: float) -> None:
         self.endpoint = endpoint
-        self.silent_from = silent_from
+        self.silent_from = silent_from  # The monotonic time from which silence counts. It may be in the future.
         self.is_hedge = False
         self.is_forced = False  # Whether it is a hedge beyond the budget.
 
@@ -76,8 +76,8 @@ class Call(Generic[T]):
 
         self._refusal: Refused | None = None
         self._no_response: NoResponse | None = None
-        self._was_sent = False
-        self._is_uncertain = False
+        self._was_sent = False  # Whether an attempt that has ended may have reached a node.
+        self._is_uncertain = False  # Whether an attempt that has ended may have been applied.
 
         self.attempts = 0
         self.last_response: Response | None = None
@@ -93,6 +93,8 @@ class Call(Generic[T]):
             while (now := monotonic()) < self._deadline and not self._transport.is_closed:
                 next_attempt_at = self._send_due_attempt(now) if self._may_send else math.inf
                 if not self._in_flight and next_attempt_at >= self._deadline:
+                    # There is never a next attempt if every endpoint is excluded for good, as after a rejected
+                    # certificate.
                     raise self._failure(is_every_certificate_rejected=self._may_send and next_attempt_at == math.inf)
 
                 await self._sleep(min(next_attempt_at, self._deadline) - now)
@@ -145,6 +147,7 @@ class Call(Generic[T]):
         """Sends a hedge and returns True, if the budget allows it."""
         budget = self._transport.budget
         is_forced = not budget.try_hedge()
+        # A call may exceed the budget once half of its time has passed.
         if is_forced and not (now >= (self._started_at + self._deadline) / 2 and budget.try_forced_hedge(now)):
             return False
 
@@ -187,6 +190,7 @@ class Call(Generic[T]):
         self._was_sent = True
         self.last_response = response
         refusal = None if 200 <= response.status < 300 else refusals.from_response(response)
+        # Only a discovered address has a `cluster_id`. The response of another cluster must not set the clock.
         if refusal is not None and refusal.type == "misdirected" and endpoint.cluster_id is not None:
             self._record_no_response(endpoint, NoResponse(Fault.UNCONNECTED, f"{endpoint.url} is in another cluster"))
             return None
@@ -212,6 +216,7 @@ class Call(Generic[T]):
         return None
 
     def _is_expected(self, refusal: Refused, response: Response) -> bool:
+        """Returns whether this refusal is a valid result for the request, so that it is parsed like a success."""
         if self._request.kind is Kind.PROBE:
             return response.cluster_time_ms is not None
         return self._request.accepts_miss and refusal.type == "miss"

@@ -1,5 +1,6 @@
-"""The cluster time, which the client advances with a monotonic clock because its own wall clock may be wrong.
+"""Estimates the cluster time, which is the cluster's replicated clock.
 
+The client takes it from a response, and advances it with a monotonic clock because its own wall clock may be wrong.
 A write needs it to state its validity: the cluster time after which no node may execute the write.
 """
 
@@ -11,7 +12,7 @@ _RESPONSE_SECONDS_MAX = 1  # The time in a slower response is too imprecise to r
 class ClusterClock:
     def __init__(self) -> None:
         self.is_known = False
-        self._offset_ms = 0.0
+        self._offset_ms = 0.0  # The cluster time less the monotonic time.
 
     def observe(self, response: Response) -> None:
         time_ms = response.cluster_time_ms

@@ -38,6 +38,7 @@ class Connections:
         self._streams: set[EventStream] = set()
 
         # Any limit on connections would let the attempts at a silent node block their own hedges.
+        # The empty ClientTimeout disables the timeouts of aiohttp, because the caller has its own deadline.
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, ssl=tls or True),
             timeout=aiohttp.ClientTimeout(),
@@ -68,8 +69,10 @@ class Connections:
         headers = dict(request.headers)
         if request.body is not None:
             headers["Content-Type"] = "application/json"
+        # A probe may go to an address that is not yet known to belong to the cluster, so it has no credential.
         if self._token and request.kind is not Kind.PROBE:
             headers["Authorization"] = f"Bearer {self._token.secret}"
+        # Only a discovered address has the id. A node of another cluster refuses a request with this header.
         if endpoint.cluster_id is not None:
             headers["X-Quorate-Cluster-Id"] = endpoint.cluster_id
 
@@ -92,6 +95,7 @@ class Connections:
         return Response(response.status, response.headers, body, sent_at, monotonic() - sent_at, stream)
 
     async def _open_stream(self, response: aiohttp.ClientResponse) -> EventStream:
+        """Opens a watch. It is open once the first event has brought a cursor (its id), from which it can resume."""
         stream = EventStream(response, on_close=self._streams.discard)
         while not stream.events:
             if not await stream.receive(silence_max=None):

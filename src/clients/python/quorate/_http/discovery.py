@@ -38,7 +38,7 @@ class Discovery:
 
         self._is_refreshing = False
         self._refreshed_at = -math.inf
-        self.has_seen_fault = False
+        self.has_seen_fault = False  # The Transport sets it when it avoids an endpoint after a failure.
 
     def order(self, key: bytes | None) -> list[Endpoint]:
         """Returns the endpoints in the order of preference. It also starts a refresh if one is due."""
@@ -74,6 +74,7 @@ class Discovery:
                 url = parse_endpoint(address)
             except ValueError:
                 continue
+            # The client's token must not travel in plain text if the application has chosen TLS.
             if url.startswith("https:") or not self._requires_tls:
                 self._nodes[node] = known.get(url) or Endpoint(url, topology.cluster_id, is_usable=False)
 

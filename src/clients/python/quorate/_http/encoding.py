@@ -78,6 +78,7 @@ def read_value(fields: Any) -> Any:
         return b64decode(encoded) if isinstance(encoded, str) else {"value_b64": encoded}
 
     value = fields["value"]
+    # A string with a content type stands for stored bytes that are valid UTF-8, such as those from a Redis client.
     return value.encode() if isinstance(value, str) and "content_type" in fields else value
 
 
@@ -124,6 +125,7 @@ def body_fields(operation: Set | Increment | Touch) -> dict[str, Any]:
             return fields
         case Increment():
             by = integer("by", operation.by, least=-(2**63), most=2**63 - 1)
+            # `init` is the value from which a missing key starts.
             return {"op": "incr", "by": by, "init": 0} | _ttl_fields(operation.ttl)
         case Touch(ttl=math.inf):
             return {"op": "persist"}

@@ -1,4 +1,8 @@
-"""The addresses of nodes and load balancers, and what the client knows about their health."""
+"""The addresses of nodes and load balancers, and what the client knows about their health.
+
+A given endpoint comes from the application. A discovered address comes from the cluster's topology, and may belong to
+another cluster, so it must first show the cluster's id in a response.
+"""
 
 import re
 from dataclasses import dataclass
@@ -14,7 +18,7 @@ class Endpoint:
     url: str  # It has a scheme and a port, and no final slash.
     cluster_id: str | None = None  # The id that a discovered address must show. A given endpoint has none.
     is_usable: bool = True  # A discovered address is usable only while it is known to belong to the cluster.
-    avoided_until: float = 0
+    avoided_until: float = 0  # After a failure, calls prefer other endpoints until this monotonic time.
 
 
 def parse_endpoint(text: str) -> str:

@@ -18,7 +18,7 @@ from .messages import Kind, Request, Response
 from .transport import Transport
 
 T = TypeVar("T")
-_FILL_READ_SILENCE_SECONDS = 2
+_FILL_READ_SILENCE_SECONDS = 2  # A read with `fill` starts again after this much silence beyond its wait.
 
 
 async def ping(transport: Transport) -> None:
@@ -33,6 +33,7 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
     """
 
     def parse_first_read(response: Response) -> tuple[bytes | None, bool]:
+        """Returns the data, if there is any, and whether the lease must be requested."""
         if response.status == 404:
             return None, True
         expires_in_ms = encoding.read_entry(response.json()).expires_in_ms
@@ -49,7 +50,7 @@ async def read(transport: Transport, key: Key, lease_ms: int, refresh_ms: int, w
             raise failure or error from None
         data, needs_lease = reply.value
         if not needs_lease:
-            return data, 0
+            return data, 0  # The token 0 means that the value can be used, and that there is no lease.
 
         request = _lease_request(transport, key, lease_ms, refresh_ms, wait_ms)
         attempt_deadline = min(deadline, monotonic() + request.wait + _FILL_READ_SILENCE_SECONDS)
@@ -76,9 +77,14 @@ def _lease_request(transport: Transport, key: Key, lease_ms: int, refresh_ms: in
 
 
 def _parse_lookup(response: Response) -> Lookup:
+    """Returns the data and the fill token.
+
+    The token is positive if the lease was granted, and None if the key is missing and another caller has the lease. It
+    is 0 for a hit, and for a key that is cached as absent.
+    """
     token = int(response.headers.get("X-Quorate-Fill", 0))
     if response.status != 404:
-        encoding.read_entry(response.json())
+        encoding.read_entry(response.json())  # This only checks that the body is well formed.
         return response.body, token
     if token or "detail=absent" in response.headers.get("Cache-Status", ""):
         return None, token
@@ -122,6 +128,7 @@ def _lock_request(
     transport: Transport, method: str, name: str, query: str, parse: Callable[[Response], T]
 ) -> Request[T]:
     path = f"/v1/locks/{transport.options.namespace_segment}/{quote(name, safe='')}"
+    # The cluster stores a lock as the key `lock:NAME`, so that key decides which nodes to prefer.
     return Request(Kind.WRITE, method, api.hedged_target(transport, path, query), parse, key=f"lock:{name}".encode())
 
 

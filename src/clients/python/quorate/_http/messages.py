@@ -1,4 +1,8 @@
-"""Requests, and the ways in which an attempt can end."""
+"""Requests, and the ways in which an attempt can end.
+
+A call is one operation of the application, and an attempt is one HTTP request for it. The cluster time is the cluster's
+replicated clock, which a node reports in a header.
+"""
 
 import enum
 import json
@@ -14,7 +18,7 @@ T = TypeVar("T")
 class Kind(enum.Enum):
     READ = enum.auto()
     WRITE = enum.auto()
-    PROBE = enum.auto()  # It has no token, and any response with the cluster time is a success.
+    PROBE = enum.auto()  # It is sent without the bearer token, and any response with the cluster time is a success.
     STREAM = enum.auto()  # It is a read that is complete when the first event has arrived.
 
 
@@ -23,9 +27,9 @@ class Response:
     status: int
     headers: Mapping[str, str]  # Names are case-insensitive.
     body: bytes
-    sent_at: float
-    seconds: float
-    stream: EventStream | None = None
+    sent_at: float  # The monotonic time, in seconds, at which the attempt started.
+    seconds: float  # The duration of the attempt.
+    stream: EventStream | None = None  # The open stream of a STREAM request.
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -37,8 +41,8 @@ class Response:
 
 
 class Fault(enum.Enum):
-    UNCONNECTED = enum.auto()
-    CERTIFICATE = enum.auto()
+    UNCONNECTED = enum.auto()  # No node of this cluster has received the request.
+    CERTIFICATE = enum.auto()  # The server's certificate failed verification, so nothing was sent.
     LOST = enum.auto()  # The request may have been sent, but the response is missing or malformed.
 
 

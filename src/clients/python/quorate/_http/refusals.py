@@ -28,6 +28,7 @@ def from_problem(status: int, problem: Mapping[str, Any]) -> Refused:
     """Converts a problem document, which is empty if the response had none."""
     uri = problem.get("type")
     name = uri.removeprefix(_TYPE_PREFIX) if isinstance(uri, str) and uri.startswith(_TYPE_PREFIX) else None
+    # `origin-failed` has the status 502, but reports that the node could not fetch the key from an origin server.
     is_transient = status in _TRANSIENT_STATUSES and name != "origin-failed"
     error_class = TransientRefusal if is_transient else _CLASSES.get(name, Refused)
 
@@ -40,6 +41,7 @@ def from_problem(status: int, problem: Mapping[str, Any]) -> Refused:
     if isinstance(retry_after_ms := problem.get("retry_after_ms"), int):
         error.retry_after = retry_after_ms / 1000
 
+    # The outcome is whether a write may have happened. Unless the problem states it, only a 3xx or 4xx rules that out.
     error.outcome = "not_applied" if 300 <= status < 500 else "unknown"
     if problem.get("outcome") in ("not_applied", "unknown"):
         error.outcome = problem["outcome"]

@@ -40,6 +40,7 @@ class Schedule:
         return best
 
     def record_attempt(self, endpoint: Endpoint) -> None:
+        # `_backoff_until` is 0 unless an attempt has failed since the previous one was sent.
         if endpoint in self._attempts and self._backoff_until:
             self._backoff = min(2 * self._backoff, _BACKOFF_SECONDS_MAX)
         self._backoff_until = 0

@@ -23,12 +23,13 @@ from .options import HttpOptions
 from .schedule import Schedule
 
 T = TypeVar("T")
-_AVOID_SECONDS = 5
-_VALIDITY_MARGIN_MS = 2000
+_AVOID_SECONDS = 5  # For this long after a failure, calls prefer other endpoints.
+_VALIDITY_MARGIN_MS = 2000  # A write stays valid for this long after the deadline of its call.
 _WRITE_SECONDS_MAX = 9 * 60  # The cluster refuses a validity of more than ten minutes.
 
 
 def _require_cluster_time(response: Response) -> None:
+    """The cluster time is the cluster's replicated clock, which a node reports in a header."""
     if response.cluster_time_ms is None:
         raise ValueError("the response has no cluster time")
 
@@ -81,7 +82,10 @@ class Transport:
                 may_restart = False
 
     async def send_unhedged(self, request: Request[T], deadline: float, *, retries_unknown: bool) -> T:
-        """Sends a write that has no idempotency key. Each attempt goes to a node that has just responded to a probe."""
+        """Sends a write that has no idempotency key. Each attempt goes to a node that has just responded to a probe.
+
+        Only with `retries_unknown` does it retry after an attempt that may have been applied.
+        """
         schedule = self.schedule(request)
         failure: Error | None = None
         while True:

@@ -16,9 +16,9 @@ from .event_stream import EventStream, ServerEvent
 from .messages import MALFORMED, Kind, Request
 from .transport import Transport
 
-_PROGRESS_SECONDS = 0.5
+_PROGRESS_SECONDS = 0.5  # The interval of `progress` events. Each states that all changes up to `age_ms` ago were sent.
 _SILENCE_SECONDS_MAX = 2
-_LAG_SECONDS_MAX = 2
+_LAG_SECONDS_MAX = 2  # The feed leaves a node whose `age_ms` has been above this limit for this long.
 _RESUME_PAUSE_SECONDS = 0.02  # It keeps a stream that always breaks at once from causing a busy loop.
 _REPORTED_EVENTS = {"put", "delete", "expire", "evict", "invalidate", "reset"}
 
@@ -32,7 +32,7 @@ class Feed:
     def __init__(self, transport: Transport, prefix: Key, after: str | None) -> None:
         self.transport = transport
         self._prefix = encoding.key_bytes(prefix)
-        self._cursor = after
+        self._cursor = after  # The position of the latest event in the stream of changes.
         self._source: tuple[EventStream, Endpoint] | None = None
         self._resumption: asyncio.Task[None] | None = None
         self._lagging_since: float | None = None
@@ -88,6 +88,7 @@ class Feed:
         if "age_ms" in fields:
             self._check_lag(fields["age_ms"] / 1000)
 
+        # The query has only the part of the prefix that is UTF-8, so the rest is compared here.
         if event is None or event.key is None or encoding.key_bytes(event.key).startswith(self._prefix):
             return event
         return None
