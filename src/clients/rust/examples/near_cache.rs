@@ -29,6 +29,7 @@ async fn main() -> Result<(), ClientError> {
 
     let options = NearCacheOptions {
         prefix: "user:".into(),
+        // No read returns a value that is staler than this.
         max_age: Duration::from_secs(3),
         ..NearCacheOptions::default()
     };

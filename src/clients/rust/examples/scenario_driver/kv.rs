@@ -1,6 +1,10 @@
 //! The scenario requests that only the drivers of HTTP clients execute, such as key operations, batches and
 //! watches. Each is translated to a call of this client. `main.rs` has the requests that the drivers of
 //! Redis clients execute too.
+//!
+//! The format of the requests and replies is described in `cluster-tests/python/compat/packages/README.md`.
+//! Versions and counters are decimal strings, so that no JSON parser rounds them. The handle of a watch is
+//! the id of the request that has opened it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,6 +187,7 @@ fn put(request: &Request) -> Result<Put, Failure> {
         _ => bytes(&request.value)?.into(),
     });
 
+    // Each `fold` over an `Option` applies the setting only if it is present.
     put = request.ttl().into_iter().fold(put.tags(tags(request)), Put::expires_in);
     put = number(request.if_version.as_ref())?.into_iter().fold(put, Put::if_version);
     if request.keep_ttl {

@@ -27,8 +27,10 @@ use tokio::sync::RwLock;
 
 /// The timeout of a request to the origin. It is longer than any scenario blocks a load.
 const ORIGIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// `hit_cost` rounds its number of measurements up to a multiple of this.
 const HIT_COST_ROUNDS: usize = 10;
 
+/// The program's only argument, as JSON.
 #[derive(Deserialize)]
 struct Config {
     endpoints: Vec<String>,
@@ -38,10 +40,14 @@ struct Config {
     #[serde(default)]
     discovery: bool,
     hedge_delay_ms: Option<u64>,
+    /// The URL of the origin.
     origin: String,
+    /// The duration of a fill lease, which is the exclusive right to load one missing key.
     lease_ms: Option<u64>,
+    /// The time after which a load stops renewing its lease.
     load_max_ms: Option<u64>,
     timeout_ms: Option<u64>,
+    /// With `reversed`, loaded values are stored in a format that is not JSON.
     serializer: Option<String>,
 }
 
@@ -49,11 +55,14 @@ struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Request {
+    /// The reply has the same id, because requests are executed concurrently.
     id: u64,
     op: String,
     key: Value,
     keys: Vec<String>,
+    /// The name of a lock.
     name: String,
+    /// The id of the earlier request that has acquired the lock or opened the watch.
     handle: u64,
     value: Value,
     tags: Value,
@@ -62,8 +71,12 @@ struct Request {
     absent_ttl_ms: Option<u64>,
     wait_ms: Option<u64>,
     fail_open: bool,
+    /// Whether `get` returns the value as Rust prints it, so that a scenario can compare a miss with a hit
+    /// without the loss of detail in a JSON reply.
     lossy: bool,
+    /// The number of measurements of `hit_cost`, or of events for `watch_next`.
     count: usize,
+    /// If it is not 0, the request is executed this many times concurrently, and the result is a list.
     copies: usize,
     prefix: Value,
     version: Option<Value>,
@@ -95,7 +108,8 @@ const SHARED_OPS: [&str; 10] = [
     "await_lost",
     "unlock",
 ];
-/// The read requests and operations. Their errors have no outcome.
+/// The read requests and operations. Their errors have no outcome, which states whether a write may have
+/// happened.
 const READ_OPS: [&str; 6] = ["get", "kv_get", "kv_scan", "watch", "watch_next", "voters"];
 
 /// An error in the driver's protocol.
@@ -306,6 +320,8 @@ impl Driver {
         with(cache, request.wait_ms, Cache::wait)
     }
 
+    /// Fetches keys from the origin, and leaves out the absent ones. `id` identifies the request that is
+    /// loading.
     async fn load(&self, id: u64, keys: Vec<String>) -> Result<BTreeMap<String, Value>, ClientError> {
         let request = ApiRequest::new(Method::POST, "/load").json(&json!({ "id": id, "keys": keys }));
         let mut values: BTreeMap<String, Value> = self.origin.call(&request).await?.parse()?;
@@ -313,6 +329,8 @@ impl Driver {
         Ok(values)
     }
 
+    /// Returns the median microseconds of a plain read and of a hit of `get_or_load`, for a key that is
+    /// cached.
     async fn hit_cost(&self, key: &str, count: usize) -> Result<Value, Failure> {
         let mut gets = Vec::new();
         let mut hits = Vec::new();
@@ -334,6 +352,7 @@ impl Driver {
     }
 }
 
+/// Applies an option in milliseconds to the cache, if it is present.
 fn with(
     cache: Cache<Format>,
     ms: Option<u64>,
