@@ -3,6 +3,7 @@
 
 import { el, setText } from './dom.js';
 
+// A table with at least this many columns is shown as cards at phone width.
 const CARD_COLUMNS_MIN = 5;
 
 /**

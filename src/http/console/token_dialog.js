@@ -5,6 +5,7 @@ import { el, field } from './dom.js';
 import { refresh } from './state.js';
 import { hasToken, setToken } from './token.js';
 
+// The open dialog, or null.
 let current = null;
 
 /** Opens the dialog, unless it is open. */

@@ -77,6 +77,7 @@ function create() {
 /** Builds the view. Returns a function that reloads it. */
 export function startTokens() {
   const list = table({ caption: 'Tokens', columns: COLUMNS, keyOf: ({ id }) => id, empty: 'No tokens were created.' });
+  // The server gets less time than the 8 s for which `get` waits, so that its own error arrives first.
   const { errorBox, reload } = pollWhileShown('tokens', async () => list.update((await get('/v1/tokens?timeout=6s')).tokens));
   byId('view-tokens').append(
     el('p', { class: 'hint' }, 'Credentials for HTTP and Redis clients. The list includes the users of ACL SETUSER.'),

@@ -1,5 +1,7 @@
 // Converts values between bytes and editable text. Pure functions. The server stores bytes and a media type.
 
+// Throws on invalid UTF-8, and keeps a leading byte order mark, so that the text encodes to the same bytes
+// again.
 const STRICT = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const HEX_PAIRS = /^(?:[0-9a-fA-F]{2}\s*)*$/;
 /** Bytes per `String.fromCharCode` call. Too many arguments would overflow the stack. */

@@ -31,6 +31,7 @@ const HEADERS: [(HeaderName, &str); 6] = [
     (header::CACHE_CONTROL, "no-cache, no-transform"),
 ];
 
+/// The page itself, which is served at `/console`.
 const INDEX: &str = "index.html";
 
 macro_rules! files {
@@ -39,6 +40,7 @@ macro_rules! files {
     };
 }
 
+/// The name and content of each embedded file.
 const FILES: &[(&str, &[u8])] = files! {
     "keys.css" "key_details.js" "key_tree.js" "collection.js" "collection_types.js"
     "redis.js" "command_line.js" "command_syntax.js"

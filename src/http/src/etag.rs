@@ -45,6 +45,7 @@ pub(crate) fn from_version(version: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{version}\"")).expect("digits and quotes are valid in a header")
 }
 
+/// Returns the condition of a write, from `If-Match` or `If-None-Match: *`.
 pub(crate) fn put_condition(headers: &HeaderMap) -> Result<Condition> {
     match parse(headers, &header::IF_NONE_MATCH)? {
         None => match_condition(headers),
@@ -125,6 +126,8 @@ fn parse_first(text: &[u8]) -> Option<(EntityTag, &[u8])> {
     let end = opaque.iter().position(|byte| *byte == b'"')?;
     let rest = &opaque[end + 1..];
     let opaque = &opaque[..end];
+
+    // These are the characters that RFC 9110 allows in a tag (`etagc`).
     let is_valid = opaque.iter().all(|byte| matches!(byte, 0x21..=0x7e | 0x80..));
     is_valid.then(|| (EntityTag { weak, version: version(opaque) }, rest))
 }

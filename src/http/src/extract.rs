@@ -33,6 +33,7 @@ use crate::{AppState, key_path, request_body};
 /// What the router has established about a request. It is stored in the request's extensions.
 #[derive(Clone)]
 pub(crate) struct Admitted {
+    /// The path pattern that matched, such as `/v1/locks/{ns}/{name}`.
     pub(crate) pattern: &'static str,
     /// `None` if the route is public, and the request has no valid credentials.
     pub(crate) caller: Option<Caller>,
@@ -182,6 +183,7 @@ path_extractor! {
 pub(crate) struct RequestBody {
     body: Option<Arc<Mutex<Body>>>,
     deadline: Deadline,
+    /// Whether the `Content-Type` is JSON or missing.
     is_json: bool,
 }
 
@@ -191,6 +193,8 @@ impl RequestBody {
         let Some(shared) = self.body else { return Ok(Bytes::new()) };
         let body = std::mem::take(&mut *shared.lock());
         let bytes = request_body::read(body, bytes_max, self.deadline).await?;
+
+        // Put the bytes back, in case the router repeats the handler.
         *shared.lock() = Body::from(bytes.clone());
         Ok(bytes)
     }

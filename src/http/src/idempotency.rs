@@ -72,6 +72,8 @@ pub(crate) fn parse_idempotency_key(request: &Parts, caller: &Caller) -> Result<
     };
 
     let name = value.as_bytes();
+
+    // The draft requires double quotes around the key. A key without them is accepted too.
     let name = name.strip_prefix(b"\"").and_then(|name| name.strip_suffix(b"\"")).unwrap_or(name);
     if name.len() > IDEMPOTENCY_KEY_BYTES_MAX {
         return Err(bad_request(format!(

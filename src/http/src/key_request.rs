@@ -73,6 +73,8 @@ pub(crate) struct KeyWrite {
 /// The result of a read.
 #[derive(Debug)]
 pub(crate) enum ReadOutcome {
+    /// A hit, and the state of the key's fill lease, which may be granted to refresh a value that expires
+    /// soon.
     Entry(NamespacedKey, ReadOk, FillLease),
     /// A complete response: a miss or 304 Not Modified.
     Response(Response),
@@ -194,6 +196,8 @@ impl Input for KeyWrite {
 }
 
 impl KeyWrite {
+    /// Executes the write. With a fill token, a touch renews the fill lease and a delete releases it, and
+    /// neither changes the key.
     pub(crate) async fn write(self, app: &AppState, edit: WriteOperation) -> ApiResult {
         let condition = self.condition;
         let has_conditions =
@@ -288,6 +292,7 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
         Read { key: request.target.key.clone(), consistency, max_staleness, part: ValuePart::Full };
     let fill_request = fill_lease::parse_fill_options(&request.query)?;
 
+    // Read-through: if the namespace has a loader, the node itself fetches a missing key from the origin.
     let mut loaded = LoadedKey::Unchanged;
     if fill_request.is_none() && app.node.read_through().has_loader(request.target.key.namespace()) {
         let mut results =
@@ -300,6 +305,8 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
         }
     }
 
+    // Without `?fill`, the client gets no lease, which `Busy` stands for. `bypassed` returns the origin's
+    // response if the cache is unavailable.
     let (mut found, lease) = match fill_request {
         None => match loaded.bypassed() {
             Some(found) => (found, FillLease::Busy),
@@ -315,6 +322,8 @@ pub(crate) async fn read_key(app: &AppState, KeyRead { request, cached }: KeyRea
     // A value that came from the origin without being cached always has version 0, so an ETag cannot
     // validate the client's copy of it.
     let known = cached.filter(|_| found.entry.as_ref().is_some_and(|entry| entry.version > 0));
+
+    // After a miss, use the origin's value if it was fetched but not cached.
     loaded.complete(&mut found);
     match &found.entry {
         None => Ok(ReadOutcome::Response(response::miss_response(&found, lease))),
@@ -332,6 +341,7 @@ pub(crate) fn resolve_key(node: &ClusterNode, namespace: String, user_key: &[u8]
     Ok(NamespacedKey { namespace, key })
 }
 
+/// The header that makes a write conditional on a lock's fencing token.
 const FENCE: HeaderName = HeaderName::from_static("x-quorate-fence");
 
 /// Parses `X-Quorate-Fence: <name>=<fence>`, in which the lock name is percent-encoded.

@@ -61,14 +61,17 @@ struct AppState {
 }
 
 impl AppState {
+    /// Returns the size limit of one value (`--value-max`).
     fn value_bytes_max(&self) -> usize {
         self.node.config().value_max
     }
 
+    /// Returns the size limit of a request body that contains no values.
     fn body_bytes_max(&self) -> usize {
         self.value_body_bytes_max().min(crate::limits::BODY_BYTES_MAX)
     }
 
+    /// Returns the size limit of a JSON body that contains values, which allows for their encoding.
     fn value_body_bytes_max(&self) -> usize {
         crate::limits::value_body_bytes_max(self.value_bytes_max())
     }

@@ -5,6 +5,8 @@ use std::time::Duration;
 /// Returns the largest HTTP body that contains values, in bytes. It holds a value of the largest size in
 /// base64, and a value of up to 16 MiB as a JSON string in which every byte is escaped (`\\u0001`).
 pub(crate) fn value_body_bytes_max(value_bytes_max: usize) -> usize {
+    // An escaped byte takes 6 bytes. Base64 needs 4/3 of the largest configurable value, which 3/2 covers.
+    // The 64 KiB are for the other fields.
     (value_bytes_max * 6).min(quorate_primitives::limits::VALUE_BYTES_CEILING / 2 * 3) + (64 << 10)
 }
 /// The largest HTTP body that contains no values, in bytes.
@@ -50,7 +52,8 @@ pub const IMPORT_BODY_BYTES_MAX: usize = 4 << 20;
 /// Default number of keys in a report of hot or big keys.
 pub const REPORTED_KEYS_DEFAULT: usize = 20;
 
-/// The length from which a request body waits for capacity in the client buffers before it is read, in bytes.
+/// The length from which a request body waits for capacity in the client buffers (the memory that
+/// `--client-memory-max` limits) before it is read, in bytes.
 pub(crate) const HTTP_QUEUED_BODY_BYTES_MIN: usize = 64 << 10;
 /// The large request bodies that have been admitted may use, in total, the memory limit of the client
 /// buffers divided by this number.

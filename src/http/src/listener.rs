@@ -47,6 +47,7 @@ use crate::middleware::csrf::AllowedHosts;
 use crate::middleware::linger::Linger;
 use crate::router::{router, startup_router};
 
+/// The name of this listener's protocol, for the accept and shutdown helpers that it shares with others.
 const PROTOCOL: &str = "http";
 const TOO_MANY_CONNECTIONS: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -56,9 +57,12 @@ const TOO_MANY_CONNECTIONS: &[u8] =
 pub struct ServedRoutes {
     starting: Starting,
     during_startup: InstrumentedRouter,
+    /// The router of the started node, which is built on first use.
     started: OnceLock<InstrumentedRouter>,
     metrics: Arc<HttpMetrics>,
+    /// Limits the number of connections. Each admitted connection holds a `Ticket`.
     admission: Arc<ConnectionAdmission>,
+    /// Makes large request bodies wait for memory.
     bodies: BodyQueue,
 }
 
@@ -188,6 +192,9 @@ fn handle_connection(
             () = stopped(&mut stopping) => None,
         };
         let Some(stream) = accepted else { return };
+
+        // The account tracks this connection's buffers. It is evicted if those of all clients exceed their
+        // limit.
         let account = routes.starting.client_memory().open_account();
         tokio::select! {
             biased;
@@ -257,6 +264,8 @@ async fn handle_request(
         let bytes_max = routes.starting.client_memory().limit() / HTTP_QUEUED_BODIES_DIVISOR;
         // Boxing keeps the timer out of the future of every request.
         let admitted = Box::pin(routes.bodies.admit(length, bytes_max)).await;
+
+        // Also wait briefly while the heap has no space for another large request.
         if let Some(node) = routes.starting.node() {
             Box::pin(node.storage().await_heap()).await;
         }
@@ -273,13 +282,14 @@ async fn handle_request(
         (body, Some(charge))
     };
 
+    // While the node is starting, API requests wait briefly, so that a quick restart causes no errors.
     if parts.uri.path().strip_prefix("/v1/").is_some_and(|path| path != "openapi.json") {
         routes.starting.hold_request().await;
     }
     let mut response = routes.current().handle(Request::from_parts(parts, body), addr).await;
 
-    // A draining node closes the connection with this response. Closing it later, while it is idle, would
-    // race with the client's next request.
+    // A node that is preparing to shut down closes the connection with this response. Closing it later,
+    // while it is idle, would race with the client's next request.
     if routes.starting.node().is_some_and(|node| node.storage().is_draining()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }

@@ -10,6 +10,7 @@ use axum::http::{Method, StatusCode};
 use quorate_telemetry::metrics::{RequestHistogram, Scrape};
 use quorate_telemetry::per_thread::PerThread;
 
+/// The values of the label `operation`. The last one is the fallback.
 const OPERATIONS: [&str; 8] = ["read", "write", "delete", "batch", "cluster", "health", "metrics", "other"];
 
 /// The number of status classes, 1xx to 5xx.

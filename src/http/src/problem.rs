@@ -14,6 +14,7 @@ use crate::etag;
 /// The prefix of a problem's `type`. It is a relative reference with a full path, which RFC 9457 allows.
 /// The URI only identifies the kind of problem: no page is served there.
 const TYPE_PREFIX: &str = "/problems/";
+/// The `Retry-After` of a 429 or 503 whose error states no delay, in seconds.
 const RETRY_AFTER_DEFAULT_S: u64 = 1;
 
 pub(crate) fn bad_request(detail: impl Into<String>) -> Error {
@@ -92,6 +93,7 @@ const fn concerns_leader(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NoLeader | ErrorKind::Timeout | ErrorKind::Moving)
 }
 
+/// Returns the HTTP status of an error kind, its name in the problem's `type`, and its title.
 pub(crate) const fn describe(kind: ErrorKind) -> (StatusCode, &'static str, &'static str) {
     use StatusCode as S;
     match kind {

@@ -65,6 +65,8 @@ impl Query {
         Ok(Instant::now() + self.wait("timeout")?.unwrap_or(default))
     }
 
+    /// Returns a duration parameter that limits a wait. It must be positive, and at most
+    /// `REQUEST_TIMEOUT_MAX`.
     pub(crate) fn wait(&self, name: &str) -> Result<Option<Duration>> {
         let Some(wait) = self.duration(name)? else { return Ok(None) };
         if wait.is_zero() || wait > REQUEST_TIMEOUT_MAX {

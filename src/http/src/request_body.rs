@@ -18,6 +18,7 @@ use tokio::time::timeout_at;
 use crate::limits::{BODY_PROGRESS_BYTES, JSON_ELEMENTS_MAX};
 use crate::problem::bad_request;
 
+/// The longest message of serde that an error quotes, in characters.
 const DETAIL_CHARS_MAX: usize = 200;
 
 /// Reads a request body. A body whose declared length exceeds `bytes_max` is rejected without being read.
@@ -48,6 +49,7 @@ pub(crate) async fn read(mut body: Body, bytes_max: usize, mut deadline: Deadlin
 }
 
 pub(crate) fn check_element_count(text: &[u8]) -> Result<()> {
+    // Each element takes at least one byte, so a shorter text cannot exceed the limit.
     let elements = if text.len() > JSON_ELEMENTS_MAX { count_elements(text) } else { 0 };
     if elements > JSON_ELEMENTS_MAX {
         let detail = format!(

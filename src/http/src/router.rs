@@ -94,12 +94,17 @@ impl Handler<(), AppState> for Endpoint {
             };
 
             let mut response = self.serve(&app, &mut parts, body, caller).await.into_response();
+
+            // `charge_rate` has already counted a request that is over the rate limit as denied.
             if is_within_rate {
                 auth::count(&app.node, &response);
             }
             if is_idempotent {
                 idempotency::add_headers(&app.node, &mut response);
             }
+
+            // The second pattern matched, so the key is in a header, by which HTTP caches must tell
+            // requests apart.
             if self.pattern != self.route.path {
                 key_path::vary_by_key(&mut response);
             }

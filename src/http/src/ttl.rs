@@ -4,10 +4,12 @@
 //! |---|---|
 //! | omitted | the namespace's default TTL; without one, the entry never expires |
 //! | `null` | never expires |
-//! | an integer from 1 to `TTL_MS_MAX` | expires that many milliseconds after the write |
+//! | an integer from 1 to `TTL_MS_MAX` | expires at most that many milliseconds after the write |
 //! | 0, negative, fractional, larger, or not a number | 422 `invalid-value`; nothing changes |
 //!
-//! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`.
+//! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`. `Expiry::JitteredMs` lets the
+//! namespace's TTL jitter shorten the TTL, so that keys that are written together do not all expire
+//! together.
 
 use axum::http::{HeaderMap, header};
 use quorate_api::error::Result;

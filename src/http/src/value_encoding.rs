@@ -164,6 +164,7 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
+/// Removes the whitespace outside the strings of valid JSON.
 fn compact(json: &str) -> String {
     let mut in_string = false;
     let mut escaped = false;

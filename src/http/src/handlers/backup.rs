@@ -205,6 +205,8 @@ async fn import_functions(
     }
 }
 
+/// Decodes the arguments of `FUNCTION`, and returns the whole command. Too many arguments leave unread
+/// input, which `finish` refuses.
 fn function_command(mut input: Decoder) -> std::result::Result<Vec<Bytes>, DecodeError> {
     let mut command = vec![Bytes::from_static(b"FUNCTION")];
     while input.remaining() > 0 && command.len() <= IMPORT_FUNCTION_ARGUMENTS_MAX {
@@ -229,6 +231,7 @@ fn check_string_len(key: &Key, len: u64, values_max: usize) -> Result<()> {
     Err(Error::not_applied(ErrorKind::TooLarge, detail))
 }
 
+/// Moves a key to the namespace of the request. A backup may have stored it under another number.
 fn into_namespace(copied: CopiedKey, namespace: NamespaceId) -> Result<CopiedKey> {
     if copied.key.namespace() == namespace {
         return Ok(copied);

@@ -93,7 +93,9 @@ struct Batch<'a> {
 struct Placed {
     operation: Result<BatchOperation>,
     position: usize,
-    /// With an idempotency key, the position of the previous write to the same key.
+    /// With an idempotency key, the position of the previous write to the same key. This write executes
+    /// only if the result of that one is stored. Otherwise a repetition of the batch could execute the
+    /// earlier write after this one.
     follows: Option<usize>,
 }
 
@@ -148,6 +150,8 @@ async fn batch(
     body: RequestBody,
 ) -> ApiResult {
     let DataRequest { caller, query, deadline } = request;
+
+    // An invalid query fails the whole request, instead of each read.
     query.freshness()?;
     query.flag("values")?;
     query.flag("preview")?;
@@ -176,6 +180,9 @@ async fn batch(
         results.extend(pending.iter().copied().zip(attempted));
         pending.retain(|index| results[index].as_ref().is_err_and(NameResolution::may_cause));
         let errors = pending.iter().filter_map(|index| results[index].as_ref().err());
+
+        // Prefer an `unknown-namespace` error, because `should_retry` waits only briefly for newer metadata
+        // after `forbidden`.
         let Some(error) = errors.min_by_key(|error| error.kind == ErrorKind::Forbidden) else { break };
         match resolution.should_retry(error, deadline).await {
             Ok(true) => {}
@@ -221,6 +228,9 @@ async fn parse_and_run(batch: Batch<'_>, texts: &[&RawValue], pending: &[usize])
 
     for (position, text) in texts.iter().enumerate() {
         let is_pending = pending.binary_search(&position).is_ok();
+
+        // With an idempotency key, finished operations are parsed too, because a pending write may follow
+        // one.
         if !is_pending && batch.idempotency_key.is_none() {
             continue;
         }
@@ -261,6 +271,7 @@ fn written_key(app: &AppState, text: &RawValue, operation: &Result<BatchOperatio
     }
 }
 
+/// Parses one operation of a batch or transaction, and checks the caller's permission for it.
 pub(crate) fn parse(
     app: &AppState,
     caller: &Caller,
@@ -343,12 +354,15 @@ async fn run_all(batch: Batch<'_>, operations: &[Placed]) -> Vec<ItemResult> {
     results.into_iter().map(|(_, result)| result).collect()
 }
 
+/// Returns whether an operation is a read or a write, or `None` if it is invalid.
 fn kind_of(placed: &Placed) -> Option<Discriminant<BatchOperation>> {
     placed.operation.as_ref().ok().map(discriminant)
 }
 
 /// Executes the operations one run at a time. Returns their results in order.
 async fn run_in_order(batch: Batch<'_>, operations: &[&Placed]) -> Vec<ItemResult> {
+    // `refusal` is set if the user is over its rate limit. Reads then fail, and writes can only get stored
+    // results.
     let refusal = batch.idempotency_key.and_then(|key| key.refusal.as_ref());
     let mut results = Vec::with_capacity(operations.len());
 

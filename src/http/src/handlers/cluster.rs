@@ -133,6 +133,8 @@ async fn init(
     let InitBody { peers } = body.unwrap_or_default();
     let created = admin.with_deadline(app.node.bootstrap().init(peers)).await?;
     let view = admin.with_deadline(app.node.status().cluster()).await;
+
+    // The cluster may have been created, so an error in reading its id has an unknown outcome.
     let cluster_id = view.map_err(partly_applied)?.cluster_id;
     json(&InitResponse { created, cluster_id })
 }
@@ -170,6 +172,8 @@ async fn settings(State(app): State<AppState>, admin: AdminRequest) -> ApiResult
 
 async fn change_settings(State(app): State<AppState>, admin: AdminRequest, body: RequestBody) -> ApiResult {
     let UniqueFields(changes) = body.object(&app).await?;
+
+    // A memory limit below the minimum is refused, because it is probably a size without its unit.
     admin.with_deadline(app.node.settings().change(&changes, TinyMemory::Refused, admin.deadline)).await?;
     json(&changes)
 }

@@ -1,4 +1,5 @@
-//! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags.
+//! `POST /v1/invalidate`: invalidates all keys with a prefix or with one of a set of tags. A tag is a label
+//! that a client has stored with a value.
 
 use axum::extract::State;
 use bytes::Bytes;
@@ -75,6 +76,8 @@ async fn invalidate(
     // A tag can match any key, so it requires write permission on the whole namespace.
     let covered = if tags.is_empty() { prefix.as_deref().unwrap_or_default() } else { "" };
     caller.check_prefix("cache.invalidate", KeyAccess::WRITE, namespace, covered.as_bytes())?;
+
+    // An empty prefix empties the namespace, so it also requires the permission for `FLUSHDB`.
     if prefix.as_deref() == Some("") {
         caller.check_prefix("flushdb", KeyAccess::WRITE, namespace, b"")?;
     }

@@ -17,6 +17,8 @@ use crate::{AppState, response};
 
 pub(super) fn routes() -> Vec<HttpRoute> {
     const PATH: &str = "/v1/kv/{ns}/{*key}";
+
+    // The parameters of the OpenAPI links from `PUT` to the other operations on the same key.
     const SAME_KEY: &str = r#"{"ns": "$request.path.ns", "key": "$request.path.key"}"#;
 
     vec![

@@ -1,4 +1,6 @@
-//! `/v1/locks/{ns}/{name}`: distributed locks with fencing tokens, and the header for fenced writes.
+//! `/v1/locks/{ns}/{name}`: distributed locks with fencing tokens. A fencing token is a number that
+//! increases with each new owner. A write that names it in `X-Quorate-Fence` succeeds only while that owner
+//! holds the lock.
 
 use axum::extract::{FromRequestParts, State};
 use axum::http::Method;
@@ -83,6 +85,8 @@ impl FromRequestParts<AppState> for LockRequest {
         let namespace = app.node.namespace(&segment(parts, "{ns}", UnknownNamespace)?)?;
         let name = segment(parts, "{name}", BadKey)?;
         let key = lock_key(namespace, name.as_bytes())?;
+
+        // Permissions are those of the equivalent Redis commands.
         let (command, access) = match parts.method {
             Method::PUT => ("lock.acquire", KeyAccess::WRITE),
             Method::DELETE => ("lock.release", KeyAccess::WRITE),
@@ -165,6 +169,8 @@ async fn put(
         }
     } else {
         let acquire = LockAcquisition { key, owner, ttl_ms, wait_until: Instant::now() + wait };
+
+        // The time spent waiting for the lock does not count towards the request timeout.
         let deadline = request.deadline + wait;
         match &idempotency_key {
             Some(name) => lock_result(locks.acquire_idempotent(&acquire, name, deadline).await?),
@@ -183,7 +189,8 @@ async fn put(
     marked(response, is_stored)
 }
 
-/// Interprets the result of an idempotent acquisition, and returns whether it is stored.
+/// Interprets the result of an idempotent acquisition, and returns whether it is stored, so that every
+/// retry with the same idempotency key gets it.
 fn lock_result(result: IdempotentOk) -> (Result<LockResult, Error>, bool) {
     (LockResult::of(result.written), result.is_stored)
 }

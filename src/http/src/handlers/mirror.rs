@@ -47,6 +47,8 @@ struct StatesRequest {
     keys: Vec<RequestedKey>,
 }
 
+/// A key, and the time and version of its deletion if the mirror has seen one in the source's change feed.
+/// The time is in group time, the replicated clock of the key's group.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RequestedKey {
@@ -139,6 +141,8 @@ async fn states(State(app): State<AppState>, request: NamespaceRead, body: Reque
 
     let mut states = app.node.mirror().states(&namespace, &keys, only_gone, deadline).await?;
     let headers = [(header::CONTENT_TYPE, OCTETS.0.to_owned()), (KEYS, states.len().to_string())];
+
+    // `state.is_large()` means that the value must be requested with `parts`.
     let large = states.iter().enumerate().filter(|(_, (_, state))| !only_gone && state.is_large());
     let large = large.map(|(index, _)| index.to_string()).collect::<Vec<_>>().join(",");
 
@@ -167,6 +171,8 @@ fn decode_key(requested: &RequestedKey) -> Option<(Bytes, Option<KnownDeletion>)
 
 async fn merge(State(app): State<AppState>, request: NamespaceWrite, body: RequestBody) -> ApiResult {
     let NamespaceWrite { name: namespace, query, deadline, .. } = request;
+
+    // The id of the source cluster.
     let from = Bytes::from(query.get("from").unwrap_or_default().to_owned());
     let body = body.bytes(BODY_BYTES_MAX).await?;
     let counts = if is_mirrored_part(&body) {
@@ -197,6 +203,9 @@ impl<const WRITES: bool> FromRequestParts<AppState> for NamespaceRequest<WRITES>
         let id = app.node.namespace(&name);
         let (command, access) =
             if WRITES { ("restore", KeyAccess::WRITE) } else { ("dump", KeyAccess::READ) };
+
+        // The permission is checked before an unknown namespace is reported. An unknown name is checked as
+        // if it were the default namespace.
         caller.check_prefix(command, access, *id.as_ref().unwrap_or(&DEFAULT_NAMESPACE), b"")?;
         caller.check_right(Right::Replicate)?;
         Ok(Self { name, id: id?, query, deadline })

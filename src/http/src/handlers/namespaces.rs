@@ -35,6 +35,7 @@ struct NamespaceDeleted {
 /// The body of `PUT` and `PATCH`.
 #[derive(Debug, Deserialize)]
 struct ChangeRequest {
+    /// The Redis database number that the namespace gets. By default, a new namespace gets a new number.
     db: Option<NamespaceId>,
     #[serde(flatten)]
     settings: request_body::UniqueFields<Value>,

@@ -24,6 +24,7 @@ use crate::value_encoding::{HttpValue, content_type};
 use crate::write_request::WriteOperation;
 use crate::{AppState, ttl};
 
+/// The header with the type of a collection, such as `hash`. The body is then the collection as JSON.
 const TYPE: HeaderName = HeaderName::from_static("x-quorate-type");
 /// The Content Security Policy for client-supplied content such as HTML or SVG. Browsers may display it but
 /// not run its scripts, which could steal the token of the console on the same origin.
@@ -86,6 +87,8 @@ async fn current_tags(app: &AppState, key_request: &KeyRequest, condition: Condi
     };
     let read = Read::new(key_request.target.key.clone(), Consistency::Linearizable, ValuePart::Metadata);
     let found = app.node.read(read, key_request.deadline).await.map_err(nothing_written)?;
+
+    // If the version differs, the write will fail its condition, so the tags do not matter.
     let entry = found.entry.filter(|entry| entry.version == version);
     Ok(entry.and_then(|entry| entry.content.tags().cloned()).unwrap_or_default())
 }

@@ -20,6 +20,7 @@ use crate::response::json_with;
 use crate::route::{HttpRoute, RouteAccess};
 use crate::value_encoding::decode_base64;
 
+/// The request header that selects base64 for the strings in replies.
 const ENCODING: &str = "upstash-encoding";
 
 /// How a request's commands are executed.
@@ -79,6 +80,8 @@ async fn execute(
     let is_transaction = mode == Mode::Transaction;
     let base64 = headers.get(ENCODING).is_some_and(|encoding| encoding == "base64");
     let commands = JsonCommands { caller: request.caller, commands, is_transaction, base64 };
+
+    // Commands that need a lasting connection are refused, because they would have no effect here.
     if let Some(refusal) = redis.refusal(&commands) {
         return respond(json!({ "error": refusal }), None).await;
     }
@@ -94,6 +97,7 @@ async fn execute(
         })?,
     };
 
+    // `cause` is used below only if there is a single reply.
     let mut cause = None;
     for reply in &mut replies {
         cause = reply["error"].as_str().and_then(|text| redis.error_of(text));

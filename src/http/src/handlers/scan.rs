@@ -78,6 +78,8 @@ fn page_response(namespace: &str, page: &ScanPage, consistency: Consistency) -> 
         key: key.user_key(),
         details: entry.as_ref().map(|entry| EntryDetails::new(entry, time_ms)),
     });
+
+    // Position 0 is the start of a scan, and as `next` it means that the scan is complete.
     let cursor = (page.next != 0).then(|| encode_cursor(page.next));
     let body = ScanBody { ns: namespace, entries: rows.collect(), cursor };
     Ok((StatusCode::OK, freshness_headers(consistency, page.staleness_ms), json(&body)?).into_response())

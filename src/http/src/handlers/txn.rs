@@ -2,7 +2,8 @@
 //! atomically even across groups.
 //!
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
-//! condition fails, the others still execute. With a stale `X-Quorate-Fence`, neither list executes.
+//! condition fails, the others still execute. `X-Quorate-Fence` names a lock and its fencing token. If the
+//! lock is no longer held with that token, neither list executes.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -61,8 +62,10 @@ struct Comparison {
 /// The response body of an HTTP transaction.
 #[derive(Serialize)]
 struct TxnResponse {
+    /// Whether all comparisons were true, so that `then` was executed.
     succeeded: bool,
     group: quorate_primitives::GroupId,
+    /// The time of the transaction on the group's replicated clock.
     time_ms: u64,
     results: Vec<Box<RawValue>>,
 }
@@ -133,6 +136,7 @@ fn fence_of(headers: &HeaderMap, caller: &Caller, command: &Command) -> Result<O
     Ok(fence)
 }
 
+/// Parses the operations of one branch. `compared` is the number of comparisons, which has the same limit.
 fn operations(
     app: &AppState,
     caller: &Caller,

@@ -1,7 +1,8 @@
 //! `GET /v1/watch/{ns}`: a namespace's change feed, as server-sent events.
 //!
-//! Each event id is a cursor, followed by the database number unless that is 0.
-//! A client can resume on any node by sending the last id in `Last-Event-ID`.
+//! Each event id is a cursor (a position in the feed), followed by a dot and the namespace's Redis database
+//! number unless that is 0. A client can resume on any node by sending the last id in `Last-Event-ID`. A
+//! `reset` event tells the client that it may have missed changes.
 
 use std::io::Write;
 use std::time::Duration;
@@ -36,6 +37,7 @@ use crate::route::{HttpRoute, RouteAccess, Schema, parameters};
 
 /// The header with which a client resumes a stream (HTML standard, "server-sent events").
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// The shortest interval between `progress` events. A shorter requested interval is raised to it.
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const EVENT_STREAM: &str = "text/event-stream";
 /// The headers of a stream. They keep proxies from buffering or compressing it, which would delay events.
@@ -53,7 +55,7 @@ struct ChangedKey<'a> {
     /// The key's version, unless the event's entry details already include it.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
-    /// The group time of the change.
+    /// The time of the change on the replicated clock of the key's group.
     time_ms: u64,
     /// Whether the value was left out because of its size.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -116,6 +118,7 @@ struct WatchStream {
     /// A namespace epoch (a version of the namespace metadata) in which the name in the request meant
     /// `namespace`. The stream ends if the namespace is deleted in a later epoch.
     namespace_epoch: u64,
+    /// When the request arrived. `progress` events state their time relative to it.
     received_at: Instant,
     /// When to close the stream, if the client set a duration.
     ends: Option<Instant>,
@@ -156,6 +159,8 @@ async fn watch(
     // Refuse the request if this node cannot serve the watch. Otherwise the stream would end at once, and the
     // client would reconnect to this node instead of trying another.
     check_node(&app.node, watch.key.as_ref())?;
+
+    // Without a watched key, the group of any key can confirm that the namespace still exists.
     let any_key = Key::new(namespace, b"").map_err(Error::internal)?;
     let namespace_epoch =
         app.node.namespaces().confirm(watch.key.as_ref().unwrap_or(&any_key), deadline).await?;

@@ -25,6 +25,7 @@ use crate::route::RouteAccess;
 #[derive(Debug, Clone)]
 pub(crate) struct Remote {
     pub(crate) ip: IpAddr,
+    /// The connection's claim on the listener's connection limit.
     pub(crate) ticket: Arc<Ticket>,
 }
 
@@ -39,6 +40,8 @@ pub(crate) fn admit(
         node.authenticator().count(GuardedProtocol::Http, Some(&denied));
         ApiError::from(denied).into_response()
     })?;
+
+    // Count the connection towards its user's limit on connections, and close it if the user has too many.
     if let Some(caller) = &caller
         && let Some(remote) = request.extensions.get::<Remote>()
         && let Err(refusal) = remote.ticket.authenticate(&caller.connection_share())
@@ -89,6 +92,9 @@ fn authorize(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result
 
 fn authenticate(node: &ClusterNode, request: &Parts, access: RouteAccess) -> Result<Caller, Denied> {
     let authenticator = node.authenticator();
+
+    // Metrics accept a list of users that has not been confirmed recently. Otherwise a node that has lost
+    // its quorum could not report the loss.
     let now = Now {
         accepts_stale_users: access == RouteAccess::Metrics,
         ..Now::at(clock::wall_ms(), clock::boot_ms())

@@ -33,6 +33,7 @@ pub(crate) fn charge_request(body: Body, account: &Arc<ClientAccount>) -> (Body,
 
 /// Charges each chunk of a response body for as long as the chunk exists.
 pub(crate) fn charge_response(body: Body, account: Arc<ClientAccount>) -> Body {
+    // Charges are rounded down to this unit, so a smaller body would count as 0.
     if body.size_hint().upper().is_some_and(|bytes| bytes < CLIENT_MEMORY_UNIT_BYTES as u64) {
         return body;
     }
@@ -109,6 +110,8 @@ impl AsyncRead for ChargedStream {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+
+        // hyper's buffer never exceeds this size. The bytes of a body are charged by `charge_request`.
         let received = (self.received + buffer.filled().len() - before).min(HTTP_HEAD_BYTES_MAX);
         self.received = received;
         self.charge.set(received);

@@ -85,7 +85,8 @@ pub(crate) fn check(request: &Request, is_read: bool, allowed: Option<&AllowedHo
     Ok(())
 }
 
-/// Returns whether a read may take a fill lease, which makes other clients wait.
+/// Returns whether a read may take a fill lease (`?fill`, the exclusive right to fetch a missing key). That
+/// makes other clients wait, so the read counts as a write.
 pub(crate) fn takes_lease(request: &Request) -> bool {
     let mut names =
         request.uri().query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
@@ -95,6 +96,7 @@ pub(crate) fn takes_lease(request: &Request) -> bool {
 fn is_cross_site(request: &Request, host_header: Option<&HeaderValue>) -> bool {
     let header_bytes = |name| request.headers().get(name).map(HeaderValue::as_bytes);
     if let Some(site) = header_bytes(SEC_FETCH_SITE) {
+        // `none` means that the user started the request, for example from the address bar.
         return !matches!(site, b"same-origin" | b"none");
     }
     let Some(origin) = header_bytes(header::ORIGIN) else { return false };

@@ -61,8 +61,13 @@ impl InstrumentedRouter {
         let id = RequestId::from_headers(request.headers());
         let operation = MeasuredOperation::classify(request.method(), request.uri().path());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+
+        // A proxy may have changed the ETag that the client sends in `If-Match`. A 412 then names that
+        // cause.
         let has_rewritten_tag = !is_read && etag::has_rewritten_tag(request.headers());
         let traced = start_trace(&request, operation, &id);
+
+        // `true` records the request's first key, for the slow log.
         let recorder = trace::RequestContext::new(Protocol::Http, traced, true).with_client(client);
 
         // The cluster id is checked before the token, which another cluster would call invalid.
@@ -81,6 +86,7 @@ impl InstrumentedRouter {
         let (mut response, stats, key) = trace::with_context(recorder, handler).await;
 
         if let Some(error) = response.extensions_mut().remove::<Error>() {
+            // The outcome says whether a write took effect, so the error of a read has none.
             let mut error = if is_read { error.without_outcome() } else { error };
             if has_rewritten_tag && error.kind == ErrorKind::VersionMismatch {
                 error.detail = etag::REWRITTEN_TAG.into();
@@ -99,6 +105,8 @@ impl InstrumentedRouter {
         self.metrics.record(operation, response.status(), took);
         if let Some(node) = &self.node {
             node.record_latency(Protocol::Http, &stats, took);
+
+            // Time spent waiting for another client's lock or fill lease does not make a request slow.
             let active = took.saturating_sub(stats.timings.blocked);
             // The slow log omits requests that touch no group, such as admin operations, which wait by
             // design.

@@ -36,6 +36,8 @@ pub(super) fn add(document: &mut Document, route: &HttpRoute) {
             operation["requestBody"] =
                 json!({ "required": route.description.requires_body, "content": { media_type: content } });
         }
+
+        // axum writes a wildcard as `{*key}`, and OpenAPI as `{key}`.
         document.paths.entry(route.path.replace("{*", "{")).or_default().insert(method.to_owned(), operation);
     }
 }
@@ -46,6 +48,8 @@ fn parameters(document: &mut Document, route: &HttpRoute) -> Value {
         let known = PATH_PARAMETERS.iter().find(|parameter| parameter.name == name);
         known.unwrap_or_else(|| panic!("{route:?}: {name} is not described"))
     });
+
+    // OpenAPI cannot express that the header `X-Quorate-Key` replaces a path parameter, so it is left out.
     let others = route.parameters.iter().copied().filter(|parameter| parameter.name != KEY.name);
     of_path.chain(others).chain([&REQUEST_ID]).map(|parameter| document.parameter(parameter)).collect()
 }
@@ -106,6 +110,8 @@ fn errors_by_status(route: &HttpRoute) -> BTreeMap<u16, Vec<ErrorKind>> {
     by_status
 }
 
+/// Returns the headers of an error response. A 404 for a missing key may grant a fill lease, the right to
+/// fetch it.
 fn error_headers(status: u16) -> &'static [&'static HeaderSpec] {
     match status {
         404 => &[&FILL],

@@ -40,12 +40,14 @@ pub(crate) struct NamespacedKey {
     pub(crate) key: Key,
 }
 
-/// Response metadata: the group that served the request, its group time, and the consistency level.
+/// Response metadata: the group that served the request, its group time (the replicated clock in which keys
+/// expire), and the consistency level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct ResponseMeta {
     group: GroupId,
     time_ms: u64,
     consistency: Consistency,
+    /// How old the data of a non-linearizable read may be, if that is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     staleness_ms: Option<u64>,
 }
@@ -210,9 +212,13 @@ fn miss(group: GroupId) -> Error {
     Error::of_read(ErrorKind::Miss, "the key does not exist or has expired").group(group)
 }
 
-/// Builds the response to a cache miss, with a fill token if the client was granted the fill lease.
+/// Builds the response to a cache miss, with a fill token if the client was granted the fill lease (the
+/// exclusive right to fetch the key from its origin).
 pub(crate) fn miss_response(read: &ReadOk, lease: FillLease) -> Response {
     let mut headers = ResponseMeta::from_read(read).headers();
+
+    // `Cache-Status` follows RFC 9211. `NotNeeded` means that the key is cached as absent at the origin,
+    // which is a hit.
     let status = match lease {
         FillLease::NotNeeded => "quorate; hit; detail=absent",
         FillLease::Granted(_) | FillLease::Busy => "quorate; fwd=miss",
@@ -232,7 +238,8 @@ pub(crate) fn not_modified(read: &ReadOk, entry: &Entry, lease: FillLease) -> Re
     (StatusCode::NOT_MODIFIED, hit_headers(read, entry, lease)).into_response()
 }
 
-/// Builds the headers of a cache hit, with a fill token if the client got a refresh lease.
+/// Builds the headers of a cache hit, with a fill token if the client got the lease to refresh a value that
+/// expires soon.
 pub(crate) fn hit_headers(read: &ReadOk, entry: &Entry, lease: FillLease) -> HeaderMap {
     let mut headers = ResponseMeta::from_read(read).headers();
     headers.insert(header::ETAG, etag::from_version(entry.version));

@@ -49,6 +49,7 @@ impl Schema {
 
 #[derive(Debug, Default)]
 pub(crate) struct Description {
+    /// The section of the document in which the route appears.
     pub(crate) tag: &'static str,
     /// The operation's id and summary. The console's routes have none, and are left out of the document.
     pub(crate) name: Option<(&'static str, &'static str)>,

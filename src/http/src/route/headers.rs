@@ -1,4 +1,5 @@
-//! The response headers of the API.
+//! The response headers of the API, as the OpenAPI document describes them. *Group time* is the replicated
+//! clock of a Raft group. *Cluster time* is that of the meta group, which stores the cluster metadata.
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
 /// A response header.

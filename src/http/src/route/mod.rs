@@ -52,6 +52,7 @@ pub struct HttpRoute {
     pub(crate) handler: BoxedHandler,
     /// The query parameters and headers that the route accepts.
     pub(crate) parameters: Vec<&'static Parameter>,
+    /// Whether the handler reads a body. If not, the router refuses a body with content.
     pub(crate) has_body: bool,
     pub(crate) resolves_names: bool,
     pub(crate) startup_handler: Option<MethodRouter<Starting>>,

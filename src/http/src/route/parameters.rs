@@ -1,4 +1,6 @@
-//! The path parameters, query parameters and request headers of the API.
+//! The path parameters, query parameters and request headers of the API. The router uses their names to
+//! refuse undeclared inputs. Their texts and values only go into the OpenAPI document: the handlers
+//! validate the values themselves.
 #![cfg_attr(not(test), expect(dead_code, reason = "only the generator reads a description"))]
 
 use quorate_cluster::limits::REPORTED_KEYS_MAX;
@@ -41,6 +43,7 @@ const ANY_TEXT: Values = Text(0, None);
 const NAME: Values = Text(1, None);
 const FLAG: Values = Choice(&["", "true", "false"]);
 const DURATION: Values = Pattern("^[1-9][0-9]{0,4}(ms|s|m|h|d)$", "30s");
+/// A duration of at most 60 seconds.
 const WAIT_DURATION: Values = Pattern("^([1-9][0-9]{0,3}ms|[1-5]?[1-9]s|[1-6]0s|1m)$", "5s");
 
 const fn path(name: &'static str, text: &'static str, values: Values) -> Parameter {
@@ -63,6 +66,7 @@ pub(crate) const PATH_PARAMETERS: &[Parameter] = &[
          send it in base64 in the header `X-Quorate-Key`",
         Text(1, Some(KEY_BYTES_MAX)),
     ),
+    // The lock's key is its name after the 5 bytes of `lock:`.
     path("name", "The lock's name, percent-encoded", Text(1, Some(KEY_BYTES_MAX - 5))),
     path("group", "The group's number; 0 is the meta group", Number(0, u32::MAX as u64)),
     path("node", "The node's id", Number(1, i64::MAX as u64)),

@@ -80,6 +80,7 @@ fn namespace() -> Value {
     json!({ "ns": { "type": "string", "description": "The namespace", "examples": ["default"] } })
 }
 
+/// Returns the two fields that can name a key.
 fn name() -> Value {
     let key = json!({ "type": "string", "maxLength": KEY_BYTES_MAX, "description": "The key" });
     json!({ "key": key, "key_b64": base64("The key, if it is not valid UTF-8") })

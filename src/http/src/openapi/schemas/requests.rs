@@ -53,7 +53,9 @@ fn mirrored_key() -> Value {
 struct Edit {
     op: &'static str,
     required: &'static [&'static str],
+    /// The schemas of the operation's own fields, by name.
     own: Value,
+    /// Pairs of fields, of each of which exactly one must be present.
     pairs: &'static [Either],
 }
 
@@ -146,6 +148,8 @@ fn key_operations() -> Vec<(&'static str, Value)> {
 fn invalidation() -> Value {
     let prefix = json!({ "type": "string", "description": "The key prefix. An empty prefix matches the whole namespace" });
     let mut body = closed(&[], fields(&[namespace(), tags(), json!({ "prefix": prefix })]), &[]);
+
+    // The body needs at least one tag, or a prefix.
     body["not"] = json!({ "properties": { "tags": { "maxItems": 0 } }, "not": { "required": ["prefix"] } });
     body
 }
