@@ -156,11 +156,12 @@ impl Node {
         written.results
     }
 
-    /// Executes the commands of a pipeline, or only the first of them, in which case the result says why it
+    /// Executes the commands of a pipeline, or only a prefix of them, in which case the result says why it
     /// stopped. They may include reads and transactions, and each fails individually.
     ///
     /// [`Order::Pipeline`] is relaxed if `ordered-pipelines` is off, or if no command returns stored data
-    /// or is in a `sync` namespace.
+    /// or is in a `sync` namespace (one whose writes are on the disks of a majority before they are
+    /// acknowledged).
     pub async fn write_pipeline(
         &self,
         writes: &[Command],
@@ -176,6 +177,8 @@ impl Node {
             requests.write_pipeline(writes, order, acknowledge, deadline).await
         };
 
+        // A refused write with an idempotency key may have a stored result from an earlier attempt, which
+        // replaces the refusal.
         if written.results.iter().any(Result::is_err) {
             Box::pin(requests.replay_refused(writes, &mut written.results, deadline)).await;
         }
@@ -267,6 +270,7 @@ impl Node {
         }
     }
 
+    /// Estimates the size of the reply to a command on a collection, as `estimate_read_bytes` describes.
     fn estimate_call_bytes(&self, key: &Key, part: &ValuePart, reads_range: bool) -> usize {
         let Some(replica) = self.group_of(key).ok().and_then(|group| self.inner.storage.replicas.get(group))
         else {

@@ -54,9 +54,14 @@ impl<'a> NameResolution<'a> {
     /// # Errors
     /// If a name is unknown, and the meta group cannot confirm before the deadline that it does not exist.
     pub async fn should_retry(&mut self, error: &Error, mut deadline: Instant) -> Result<bool> {
+        // An attempt that used a deleted namespace is always repeated. Otherwise one successful refresh per
+        // request is enough.
         if self.was_outdated || self.is_confirmed {
             return Ok(self.was_outdated);
         }
+
+        // In newer metadata, the name may resolve to a namespace that the caller may use. The wait for it
+        // is short, and if the refresh fails, the caller keeps its `forbidden`.
         let is_forbidden = error.kind == ErrorKind::Forbidden;
         if is_forbidden {
             deadline = deadline.min(Instant::now() + FORBIDDEN_RECHECK_TIMEOUT);

@@ -1,9 +1,10 @@
 //! Creating, updating and removing namespaces. A change is committed to the cluster metadata, and then sent
 //! to every data group (`docs/design/metadata.md`).
 //!
-//! A namespace's id is its Redis database number, and token rules store that number. The numbers below
-//! [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into existence with
-//! a new namespace, ceases to exist with it, and is assigned only once.
+//! A namespace's id is its Redis database number, and the ACL rules of users store that number. The numbers
+//! below [`NUMBERED_NAMESPACES`] always exist and can be given a name. Each higher number comes into
+//! existence with a new namespace, ceases to exist with it, and is assigned only once. The *namespace
+//! epoch* is a counter that increases with every change of a namespace.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use crate::requests::Requests;
 use crate::routing::wait_deadline;
 use crate::{Consistency, Read, Scope};
 
+/// One more than the highest database number that can be assigned.
 const DATABASES_MAX: NamespaceId = NUMBERED_NAMESPACES + NAMESPACES_MAX as NamespaceId;
 
 /// The namespaces and their settings.
@@ -120,7 +122,8 @@ impl Namespaces {
         Ok(config)
     }
 
-    /// Removes a namespace: its keys, its own function libraries, its settings, and its name.
+    /// Removes a namespace: its keys, its settings and its name. Its function libraries are removed too,
+    /// unless its number is below `NUMBERED_NAMESPACES`.
     ///
     /// # Errors
     /// `unknown-namespace`, `invalid-value` for `default`, or `conflict` if a user's rules refer to a
@@ -214,6 +217,7 @@ impl Namespaces {
     pub async fn confirm(&self, key: &Key, deadline: Instant) -> Result<u64> {
         let epoch = self.requests.router.metadata.namespace_epoch();
         if key.namespace() != DEFAULT_NAMESPACE {
+            // Only the success of the read matters, so it requests no value.
             let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::UnixTime);
             self.requests.reader.read_many(&[read], deadline).await.swap_remove(0)?;
         }
@@ -327,6 +331,7 @@ fn create(metadata: &mut ClusterMetadata, name: &str, db: Option<NamespaceId>) -
     Ok(id)
 }
 
+/// Limits the encoded size of all names and settings, which every data group stores.
 fn check_catalog_size(metadata: &ClusterMetadata) -> Result<()> {
     let bytes = metadata.namespace_table().catalog.len();
     if bytes <= NAMESPACE_CATALOG_BYTES_MAX {

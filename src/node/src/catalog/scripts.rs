@@ -51,13 +51,16 @@ impl Scripts {
     }
 
     /// Stores a script for `SCRIPTS_LOADED_FOR`. It counts towards the share of `user`, unless that ID is
-    /// empty.
+    /// empty, as it is for the user `default`.
     ///
     /// # Errors
     /// `too-large` if the script cache or the user's share is full, or `timeout` if other nodes keep loading
     /// scripts for this user. Neither is applied. Otherwise as for [`MetadataStore::write`].
     pub async fn load(&self, sha: &str, code: Bytes, user: &str) -> Result<()> {
         let key = key(sha)?;
+
+        // This is the size of the whole meta group in the local replica, so it includes the metadata and
+        // may be stale.
         let used = self.storage.replicas.get(META_GROUP).map_or(0, |meta| meta.map().read().stats().bytes);
         if used + code.len() as u64 > SCRIPTS_LOADED_BYTES_MAX {
             let detail = format!(
@@ -97,6 +100,7 @@ impl Scripts {
         let ledger = key(&format!("user:{user}"))?;
         let entry = self.metadata.read_entry(ledger.clone()).await?;
 
+        // The totals include the script that is being loaded.
         let mut count = 1;
         let mut total = bytes as u64;
         let mut is_new = true;
@@ -122,6 +126,8 @@ impl Scripts {
         let watched = if is_new { vec![(ledger.clone(), unchanged)] } else { Vec::new() };
         let ttl_ms = SCRIPTS_LOADED_FOR.as_millis().to_string();
         let size = (bytes as u64).to_le_bytes();
+
+        // These are the arguments of the state machine's `hsetex`: the TTL, a condition, a field, its value.
         let arguments =
             [ttl_ms.as_bytes(), b"always", sha.as_bytes(), &size].map(Bytes::copy_from_slice).to_vec();
         let command = CollectionCommand::find(b"hsetex").expect("the table has this command");

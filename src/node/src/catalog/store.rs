@@ -170,6 +170,8 @@ impl MetadataStore {
                 MetadataChange::Keep(value) => return Ok(value),
                 MetadataChange::Write(value) => value,
             };
+
+            // This advances the namespace epoch, the counter by which nodes notice changed namespaces.
             metadata.record_namespace_changes(&namespaces_before);
             if self.write(&metadata, Condition::Version(version)).await? {
                 return Ok(value);
@@ -290,6 +292,7 @@ impl MetadataStore {
         }
     }
 
+    /// Passes a version to `follow` for publishing, unless a newer one has already arrived.
     fn offer(&self, stored: StoredMetadata) {
         self.fetched.send_if_modified(|newest| {
             let is_newer = stored.version > newest.version;
@@ -304,6 +307,8 @@ impl MetadataStore {
     /// committed version, so this needs no quorum. The peers are tried in rotation.
     async fn fetch_on_request(&self) {
         let router = &self.requests.router;
+
+        // Counting from the node's id makes different nodes begin with different peers.
         for attempt in self.storage.id as usize.. {
             router.metadata.fetch_requested().await;
             let Some(metadata) = self.get() else { continue };
@@ -350,8 +355,8 @@ impl MetadataStore {
         self.requests.router.metadata()
     }
 
-    /// Returns the group time of the meta group in ms, or `None` if this node has not received it since it
-    /// started.
+    /// Returns the cluster time, which is the replicated clock of the meta group, in ms. Returns `None` if
+    /// this node has not received it since it started.
     pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
         self.storage.replicas.get(META_GROUP)?.synchronized_ms()
     }
