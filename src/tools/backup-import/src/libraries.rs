@@ -1,5 +1,5 @@
 //! Imports the function libraries of a Redis. As with keys, only the libraries that the import has written
-//! are replaced and deleted, unless `--replace` is given.
+//! are replaced or deleted. `--replace` also allows replacing other libraries of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

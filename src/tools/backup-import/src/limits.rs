@@ -1,4 +1,5 @@
-//! The limits and timeouts of imports, backups and restores.
+//! The limits and timeouts of imports, backups and restores. A *cut-over* is the last step of an import
+//! from a running Redis: it stops writes at the Redis, imports the last changes, and compares both sides.
 
 use std::time::Duration;
 
@@ -41,14 +42,15 @@ pub(crate) const IMPORT_CONCURRENT_VALUE_BYTES_MAX: usize = 16 << 20;
 /// How many times an import starts to send a large value. A slot migration makes it start again.
 pub(crate) const IMPORT_TRANSFER_ATTEMPTS_MAX: u32 = 5;
 
-/// The number of keys that an exact restore reads in one request, to find out whether they are locks.
+/// The number of keys that `restore --exact` reads in one request, to find out whether they are distributed
+/// locks of clients.
 pub(crate) const RESTORE_LOCK_BATCH_KEYS: usize = 100;
 
 /// The largest chunk of an import's ledger, which is the stored record of the keys that it has written, in
 /// bytes.
 pub(crate) const IMPORT_LEDGER_CHUNK_BYTES: usize = 256 << 10;
 
-/// Loading one chunk of a ledger takes about as long as loading this many key ids.
+/// Loading one chunk of a ledger takes about as long as loading this many key ids (hashes of key names).
 pub(crate) const IMPORT_LEDGER_CHUNK_COST: usize = 1024;
 
 /// An import's ledger (its record of imported keys) is compacted when loading its log costs more than twice

@@ -4,8 +4,10 @@
 //! each such key is fetched from the Redis. Fetching a key twice is harmless, so an import that was killed
 //! resumes with the same command.
 //!
-//! The import's *ledger* records the keys that it has written. Only those keys are overwritten or deleted,
-//! unless `--replace` is given, so the cluster's own keys are safe.
+//! The import's *ledger*, which is stored in the cluster, records the ids (hashes of the names) of the keys
+//! that it has written. Only those keys are deleted, and only they are overwritten unless `--replace` is
+//! given, so the cluster's own keys are safe. A key is recorded before it is written, and removed from the
+//! ledger after it is deleted, so an import that is killed forgets none of its keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -32,6 +34,7 @@ use super::source::{DatabaseMapping, KeySource};
 use super::validate::describe;
 use crate::limits::{IMPORT_FETCH_KEYS, IMPORT_REPORTED_KEYS_MAX, IMPORT_STREAM_TIMEOUT};
 
+/// How often `--follow` stores the replication offset while changes arrive.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 /// An import from a running Redis.
@@ -46,6 +49,8 @@ pub(crate) struct RunningImport<'a, 'b> {
     pub(crate) library_conflicts: Vec<String>,
 }
 
+/// Runs the import. Returns a report only with `--cut-over`, which finally stops writes at the Redis,
+/// imports the last changes, and compares both sides.
 pub(crate) async fn run(
     session: &ApiSession,
     importer: &mut Importer<'_>,
@@ -208,7 +213,8 @@ impl RunningImport<'_, '_> {
                 if !ledger.contains(namespace, id) {
                     return Ok(());
                 }
-                // A client of this cluster may have created the key since the scan.
+                // A client of this cluster may have created a new key since `reconcile` scanned the
+                // namespace, so only `--replace` lets a new key overwrite anything.
                 let is_new = new_ids.get(namespace).is_some_and(|ids| ids.contains(&id));
                 sender.put_as(namespace, key, args.replace || !is_new).await
             })
@@ -353,6 +359,9 @@ impl RunningImport<'_, '_> {
             keys.retain(|key| seen.insert(key_id(key)));
             self.copy_keys(namespace, &keys).await?;
         }
+
+        // Fetch the imported keys that the scan of the Redis did not return, too. That deletes those that
+        // the Redis no longer has.
         let mut scan = self.importer.target.scan(namespace);
         while let Some(mut keys) = scan.next_page().await? {
             keys.retain(|key| self.ledger.contains(namespace, key_id(key)) && seen.insert(key_id(key)));

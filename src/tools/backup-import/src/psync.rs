@@ -22,11 +22,13 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::redis_client::{RedisAddress, RedisConnection, RedisReply, RedisSession, command};
 
+/// How often the offset is acknowledged to Redis, which disconnects a silent replica.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before retrying `PSYNC` while Redis is still loading its data.
 const LOADING_PAUSE: Duration = Duration::from_secs(1);
 /// The length of the marker that ends a diskless dump, whose length is not known in advance.
 const END_MARK_BYTES: usize = 40;
+/// The longest argument of a replicated command. It is Redis's default `proto-max-bulk-len`.
 const VALUE_BYTES_MAX: usize = 512 << 20;
 /// The newest Valkey whose RDB format the import reads. A replica that announces no version gets
 /// RDB version 11, and its synchronisation fails if a hash has fields with expiry times.
@@ -74,10 +76,12 @@ impl From<io::Error> for StreamEnd {
     }
 }
 
+/// The state that the background `FeedReader` hands to the import.
 #[derive(Debug, Default)]
 struct Shared {
     changed: Mutex<PendingChanges>,
     end: Mutex<Option<StreamEnd>>,
+    /// Notified when the offset has advanced or the stream has ended.
     more: Notify,
 }
 
@@ -238,6 +242,7 @@ async fn receive_dump(redis: &mut RedisConnection, received: &Counter) -> Result
     Ok(file)
 }
 
+/// The background task that reads the replication stream and records the changed keys.
 struct FeedReader {
     redis: RedisConnection,
     /// The connection for `COMMAND GETKEYS`.
@@ -245,6 +250,7 @@ struct FeedReader {
     /// The newly read commands whose keys need `COMMAND GETKEYS`, each with its database.
     unknown: Vec<(u32, Vec<Bytes>)>,
     shared: Arc<Shared>,
+    /// The database that the stream has selected.
     database: u32,
     /// The offset after the last complete command.
     offset: u64,

@@ -18,8 +18,8 @@ use super::validate::describe_overlong;
 
 const READ_CHUNK_BYTES: usize = 1 << 20;
 
-/// Calls `take` with each item of a dump. Returns its length in bytes, which is less than that of the file if
-/// commands follow.
+/// Calls `take` with each item of a dump. Returns the dump's length in bytes, which is less than that of
+/// the file if commands follow, as in an append-only file with an RDB preamble.
 pub(crate) async fn for_each_item(
     path: &Path,
     bytes_read: &Counter,
@@ -51,7 +51,7 @@ pub(crate) async fn for_each_item(
     }
 }
 
-/// Converts a key of a dump. Returns `None` if all its fields have expired.
+/// Converts a key of a dump. Returns `None` for a hash whose fields have all expired.
 ///
 /// # Errors
 /// The key is longer than the limit.
@@ -65,7 +65,9 @@ pub(crate) fn convert_key(dumped: RdbKey) -> anyhow::Result<Option<CopiedKey>> {
     entry(&key, value, content, expiry_time_ms).map(Some)
 }
 
-/// Builds an imported key, with the current time as its creation time.
+/// Builds an imported key, with the current time as its creation time. `expiry_time` is in Unix ms. The
+/// namespace and the version are placeholders: the cluster uses the namespace of the import request, and
+/// assigns a new version.
 pub(crate) fn entry(
     key: &[u8],
     value: Bytes,

@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 /// The variable from which `redis-cli` takes a password.
 const PASSWORD: &str = "REDISCLI_AUTH";
 const PORT_DEFAULT: u16 = 6379;
+/// The free space that the buffer has at least before each read from the socket.
 const READ_BYTES: usize = 64 << 10;
 
 /// The address and credentials of a Redis server.

@@ -118,6 +118,8 @@ impl LiveSource {
         let now_ms = wall_ms();
         let mut replies = self.dump_keys(&databases, keys).await?.into_iter();
 
+        // `PTTL` is -1 for a key without an expiry time, which the conversion to `u64` below maps to
+        // `None`. `found_in` has the first database of each key, to detect names that collide.
         let mut values = vec![None; keys.len()];
         let mut found_in = vec![None; keys.len()];
         for &database in &databases {

@@ -40,6 +40,7 @@ impl DatabaseMapping {
         Some(self.namespace.clone().unwrap_or_else(|| database.to_string()))
     }
 
+    /// Returns whether this mapping can import keys into `namespace`.
     pub(crate) fn includes(&self, namespace: &str) -> bool {
         match &self.namespace {
             Some(own) => own == namespace,
@@ -65,10 +66,12 @@ pub(crate) enum KeySource<'a> {
         path: &'a Path,
         namespace: &'a str,
     },
-    /// A backup of another cluster. `is_hot` selects only the recently read keys, or only the others.
+    /// A backup of another cluster. `is_hot` selects only the recently read keys (`Some(true)`), only the
+    /// others (`Some(false)`), or all keys (`None`).
     Backup {
         storage: &'a BackupStorage,
         name: &'a str,
+        /// The target namespace for each namespace id in the backup.
         names: &'a BTreeMap<NamespaceId, String>,
         is_hot: Option<bool>,
         /// The number of keys in the backup, in all namespaces.
@@ -78,6 +81,7 @@ pub(crate) enum KeySource<'a> {
 
 /// One item of a source.
 enum SourceItem<'a> {
+    /// A key, with the name of its target namespace.
     Key(&'a str, CopiedKey),
     Invalid(String),
     /// A key of a type that Quorate lacks.
@@ -98,7 +102,8 @@ pub(crate) struct SourceSurvey {
     pub(crate) keys: u64,
     /// The number of valid keys that have expired.
     pub(crate) expired: u64,
-    /// The ids of the keys that have not expired, by namespace, if they were requested.
+    /// The ids (hashes of the names) of the valid keys that have not expired, by namespace, if they were
+    /// requested.
     pub(crate) ids: BTreeMap<String, BTreeSet<KeyId>>,
     /// The source code of each function library.
     pub(crate) libraries: Vec<Bytes>,

@@ -63,6 +63,8 @@ impl ImportTarget {
         // namespace, because the target may not exist yet.
         for namespace in [namespace, NAMESPACE_DEFAULT] {
             let path = format!("/v1/import/{}", encode(namespace.as_bytes()));
+
+            // The body is a binary list of keys, which begins with their count.
             let no_keys = vec![0];
             if let Some(Response { value_bytes_max }) =
                 self.read(ApiRequest::new(Method::POST, path).bytes(no_keys)).await?

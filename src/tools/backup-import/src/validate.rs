@@ -97,6 +97,7 @@ impl KeyChecker {
         }
     }
 
+    /// Returns the number of distinct problems that were reported, including those of skipped keys.
     pub(crate) fn invalid_keys(&self) -> u64 {
         self.problems.len() as u64
     }
