@@ -149,6 +149,7 @@ pub(crate) struct Session {
     pub(crate) is_protected: bool,
     /// The connection's claim on its listener's limit. A session for an HTTP request has none.
     pub(crate) ticket: Option<Ticket>,
+    /// The number of commands that the connection has processed.
     pub(crate) commands: u64,
     /// Whether the connection closes once its replies are sent.
     pub(crate) closing: bool,
@@ -193,7 +194,9 @@ pub(crate) struct Session {
     state_charge: MemoryCharge,
     /// The random seed of the last command.
     seed: u64,
+    /// The largest value that a command may write (`--value-max`).
     value_bytes_max: usize,
+    /// The consistency level to which `RESET` returns.
     consistency_default: Consistency,
 }
 
@@ -266,6 +269,8 @@ impl Session {
         self.client.database.store(namespace, Relaxed);
     }
 
+    /// Returns the consistency level of the next read. After `READONLY` on the cluster port, reads are
+    /// local, as on a Redis replica.
     pub(crate) fn read_consistency(&self) -> Consistency {
         let replica = self.readonly && self.listener_kind == ListenerKind::Cluster;
         match if replica { Consistency::Local } else { self.consistency } {

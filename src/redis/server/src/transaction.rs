@@ -55,7 +55,8 @@ enum QueuedReply {
     /// A write. For each store command of its plan: `None` for one reply, or the number of replies of a
     /// nested transaction.
     Write(Vec<Option<usize>>, WriteReplyBuilder),
-    /// A script, multi-step or keyspace command, which makes the whole transaction run like a script.
+    /// A command that the state machine cannot execute from the log, such as a script or `SORT`. It makes
+    /// the whole transaction run like a script.
     Steps,
     /// A `PUBLISH` or `SPUBLISH`, whose message is delivered in commit order.
     Publish(Message),
@@ -417,9 +418,9 @@ async fn publish(node: &ClusterNode, publication: Option<Publication>, pending: 
     }
 }
 
-/// Applies the transaction and delivers its messages. Returns the store's replies and the group time, or a
-/// single reply for the whole transaction. `None` means that it is too costly for the log, and nothing has
-/// happened.
+/// Applies the transaction and delivers its messages. Returns the store's replies and the group time (the
+/// group's replicated clock, in ms), or as the error a single reply for the whole transaction. `None` means
+/// that the transaction is too costly for the log, and nothing has happened.
 async fn apply(
     call: &mut Call<'_>,
     txn: Txn,
@@ -463,6 +464,8 @@ fn failure_reply(reply: Reply) -> Value {
     }
 }
 
+/// Builds the reply to `EXEC`, and executes the queued server commands on the way. `replies` are those of
+/// the store commands, in order, and `time_ms` is the group time at which they were applied.
 async fn build_replies(
     call: &mut Call<'_>,
     pending: Vec<(Option<usize>, QueuedReply)>,

@@ -85,6 +85,7 @@ async fn attempt_fill(
     wait_until: Instant,
     deadline: Instant,
 ) -> Result<Attempted> {
+    // The lease gets an empty owner, because only a node that fetches a value itself records its id there.
     let options = FillOptions { lease_ttl, wait_until, refresh };
     let FillAttempt { found, lease, waiter } =
         node.fill_leases().try_fill("", &key, found, options, deadline).await?;
@@ -92,6 +93,8 @@ async fn attempt_fill(
         return Ok(Attempted::Wait(Awaited::FillLease(key, waiter)));
     }
 
+    // The client fetches the value if it gets a token other than 0. No token means that another client has
+    // the fill lease.
     let token = match lease {
         FillLease::NotNeeded => Some(0),
         FillLease::Granted(token) => Some(token),

@@ -43,8 +43,9 @@ pub(super) struct WorkerPool {
 
 #[derive(Default)]
 struct OwnerQueue {
+    /// The number of shares that the owner holds.
     shares: usize,
-    /// Each piece of work has its own deadline.
+    /// The work that waits for a share, oldest first, each with its deadline.
     waiting: VecDeque<(Instant, Work)>,
 }
 
@@ -99,6 +100,9 @@ impl WorkerPool {
             self.start(owner, work);
         }
         let result = timeout_at(deadline, result).await.map_err(|_| WorkerError::TimedOut)?;
+
+        // The sender was dropped without a result: the work panicked, or `admit` removed it from the queue
+        // after its deadline.
         result.map_err(
             |_| if Instant::now() < deadline { WorkerError::Panicked } else { WorkerError::TimedOut },
         )

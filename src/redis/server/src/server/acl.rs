@@ -54,8 +54,8 @@ pub(super) async fn run(call: &mut Call<'_>) -> Result<Value, Value> {
     let users = call.node.users();
 
     let file = || call.shared.config.acl_file.as_deref().ok_or_else(|| Value::err(NO_FILE));
-    // A caller sees the password hashes only of users who hold no more than it does. A weak password can be
-    // found from its hash, which would give the caller the rights of that user.
+    // A caller sees the password hashes only of users with no right or namespace that the caller lacks.
+    // A weak password can be found from its hash, which would give the caller the rights of that user.
     let shows_passwords = |user: &User| caller.lacks_of(user).is_none();
     let find = async |name: &Bytes| -> Result<Option<User>, Value> {
         Ok(users.list().await?.all().into_iter().find(|user| user.name().as_bytes() == name))
@@ -135,6 +135,8 @@ pub(super) async fn set_default_password(call: &mut Call<'_>, password: &[u8]) -
 /// Applies a change of users to this node's connections before the command that made it returns. If the
 /// caller has deleted its own user, its connection still gets the reply before it closes.
 fn enforce(call: &mut Call<'_>) {
+    // This updates the caller's own session. An error, as after deleting its own user, must not replace the
+    // reply.
     let _ = acl::current(call.node.authenticator(), call.session, call.context.wall_ms);
     refresh_clients(call.shared);
 }
@@ -188,6 +190,8 @@ fn details(user: &User, shows_passwords: bool) -> Value {
 
 fn dry_run(call: &Call<'_>, user: &User, args: &[Bytes]) -> Result<Value, Value> {
     let name = args.first().ok_or_else(syntax_error)?;
+
+    // A command that has subcommands, such as `CONFIG`, is also found if it is given without one.
     let container = || command_info::by_name(&quoted(name).to_ascii_lowercase()).filter(|_| args.len() == 1);
     let command = command_info::for_call(args).or_else(container);
     let command = command.ok_or_else(|| Value::err(format_args!("Command '{}' not found", quoted(name))))?;

@@ -124,6 +124,7 @@ fn set_name(call: &Call<'_>, requested: &Bytes) -> Result<Value, Value> {
 }
 
 fn set_info(call: &Call<'_>, option: &[u8], value: &Bytes) -> Result<Value, Value> {
+    // `library` holds the name and then the version.
     let index = match option {
         option if is_keyword(option, "lib-name") => 0,
         option if is_keyword(option, "lib-ver") => 1,

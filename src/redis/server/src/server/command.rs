@@ -154,6 +154,7 @@ fn argument_outline(spec: &Spec) -> Value {
         ])
     };
 
+    // The name of a subcommand, such as `config|get`, takes two positions. A negative arity is a minimum.
     let after_name = if spec.name.contains('|') { 2 } else { 1 };
     let mut arguments: Vec<Value> =
         (after_name..required).map(|position| argument(name_at(position), &[])).collect();

@@ -162,7 +162,8 @@ enum SettingChange {
     AllChannels(bool),
     Password(Bytes),
     SpikeThresholdMs(u64),
-    /// A setting of the whole cluster, under Quorate's name for it, and its new value.
+    /// A setting of the whole cluster, under Quorate's name for it, and its new value. With `None`, each
+    /// node uses the value that it was started with.
     Cluster(&'static str, Option<String>),
 }
 
@@ -199,6 +200,9 @@ async fn set_replicated(call: &mut Call<'_>, changes: &[SettingChange]) -> Resul
         }
     }
     let mut validated = None;
+
+    // `TinyMemory::Accepted` allows a memory limit below the usual minimum, because Redis tools set
+    // `maxmemory 1` to make a server full.
     if !settings.is_empty() {
         validated =
             Some(call.node.settings().validate(&settings, TinyMemory::Accepted).await.map_err(refusal)?);

@@ -97,6 +97,9 @@ fn sign_in(call: &mut Call<'_>, user: Option<&[u8]>, password: &[u8]) -> Result<
     if user.is_none() && caller.accepts_any_password() {
         return Err(Value::err(NO_PASSWORD));
     }
+
+    // The ticket is the connection's claim on its listener's limit. This fails if the user already has too
+    // many connections.
     if let Some(ticket) = &call.session.ticket {
         ticket.authenticate(&caller.connection_share()).map_err(Value::err)?;
     }

@@ -206,6 +206,8 @@ fn persistence(call: &Call<'_>, _: &Totals) -> InfoLines {
 fn stats(call: &Call<'_>, totals: &Totals) -> InfoLines {
     let [_, keys, items, prefixes] = call.shared.tracker.counts();
     let [channels, patterns, shard_channels] = call.shared.broker.topic_counts();
+
+    // The rates are per second.
     let [commands, bytes_in, bytes_out] = call.shared.metrics.rates();
     let gauges = [
         line("instantaneous_ops_per_sec", commands),

@@ -69,7 +69,8 @@ fn histograms(call: &Call<'_>, names: &[Bytes]) -> Value {
     Value::Map(called.map(|(name, stats)| (Value::text(name), histogram(&stats))).collect())
 }
 
-/// Returns the upper bound of each bucket that is not empty, with the number of calls up to that bound.
+/// Returns the upper bound of each bucket that is not empty, with the number of calls up to that bound. The
+/// bound of bucket `i` is 2^`i` µs.
 fn histogram(stats: &CommandStats) -> Value {
     let mut buckets = Vec::new();
     let mut calls = 0;

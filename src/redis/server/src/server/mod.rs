@@ -43,6 +43,7 @@ pub(crate) struct Call<'a> {
     pub(crate) arguments: &'a [Bytes],
 }
 
+/// Returns the error for a command that is not allowed between `MULTI` and `EXEC`.
 pub(crate) fn transaction_rejection(spec: &'static Spec, arguments: &[Bytes]) -> Option<Value> {
     spec.call_has(arguments, Property::NoMulti).then(errors::not_in_transaction)
 }
@@ -96,6 +97,7 @@ pub(crate) async fn run(server: ServerCommand, call: &mut Call<'_>) -> Option<Va
         ServerCommand::Time => misc_commands::time(call.context.wall_ms),
         ServerCommand::Unsubscribe(kind) => pubsub::unsubscribe(call, kind).await,
         ServerCommand::Unwatch => connection::unwatch(call),
+        // Outside a transaction `WAIT` may block, so the executor calls `wait::attempt` instead.
         ServerCommand::Wait => wait::in_transaction(call).await,
         ServerCommand::WaitAof => wait::wait_aof(call).await,
         ServerCommand::Watch => flatten(transaction::watch(call).await),

@@ -1,5 +1,8 @@
 //! The pub/sub commands (`SUBSCRIBE`, `PUBLISH`, `PUBSUB` and their variants), and the messages that they
 //! broadcast between nodes.
+//!
+//! A *topic* is a channel, a pattern or a shard channel. The *broker* holds this node's subscriptions and
+//! delivers messages to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,6 +114,8 @@ pub(super) async fn unsubscribe(call: &mut Call<'_>, kind: TopicKind) -> Value {
         confirmed.push(confirmation(event, Some(name), subscriptions.remove(kind, name)));
         time_slice.yield_if_exhausted().await;
     }
+
+    // `MONITOR` and `CLIENT TRACKING` also receive their messages through `subscriptions`.
     if subscriptions.is_empty() && !subscriptions.is_monitor() && call.session.tracking.is_none() {
         call.session.subscriptions = None;
     }
@@ -149,6 +154,10 @@ pub(crate) async fn publish_key_events(node: &ClusterNode, broker: &Broker, batc
     broker.is_catching_up() || responses.iter().any(|(_, response)| response.first() == Some(&1))
 }
 
+/// Handles a message that another node has broadcast. The response to a published message is the number of
+/// this node's recipients. The response to keyspace notifications is 1 if a subscriber has a backlog, and
+/// otherwise 0. `COMMIT_ORDER` marks the requests that deliver the messages of transactions in the order of
+/// their commits.
 pub(crate) fn handle_broadcast(shared: &Arc<RespShared>, message: Bytes) -> Result<Bytes, DecodeError> {
     let mut input = Decoder::new(message);
     let mut out = Vec::new();
@@ -176,6 +185,8 @@ pub(crate) fn handle_broadcast(shared: &Arc<RespShared>, message: Bytes) -> Resu
     Ok(out.into())
 }
 
+/// Handles another node's query. `TOPICS` is followed by a `TopicKind` as a byte, and returns each topic of
+/// that kind with its number of subscribers.
 pub(crate) async fn handle_query(shared: &RespShared, query: Bytes) -> Result<Bytes, DecodeError> {
     let mut input = Decoder::new(query);
     let mut out = Vec::new();

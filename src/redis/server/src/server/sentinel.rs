@@ -49,6 +49,9 @@ pub(super) async fn run(call: &Call<'_>) -> Value {
     }
 
     let Some((subcommand, arguments)) = call.arguments.split_first() else { return syntax_error() };
+
+    // `settled_view` differs from `view` in that it first waits briefly if the master may be about to
+    // change.
     let sentinel = call.node.sentinel();
     let cluster = call.node.storage().cluster_id().unwrap_or_default();
     let master_name = call.shared.config.sentinel_master_name.as_str();

@@ -81,6 +81,9 @@ async fn enable(call: &mut Call<'_>, options: TrackingOptions) -> Value {
 
     let new = || Tracking::new(&shared.tracker, mailbox_id, mode);
     let tracking = call.session.tracking.get_or_insert_with(new);
+
+    // Each prefix is stored twice, here and in the tracker, so its overhead counts twice. The copies share
+    // their bytes.
     tracking.prefix_bytes = prefixes.iter().map(|prefix| prefix.len() + 2 * ARGUMENT_BYTES).sum();
     tracking.mode = mode;
     tracking.prefixes = prefixes;
@@ -150,6 +153,7 @@ fn options_error(call: &Call<'_>, options: &TrackingOptions) -> Option<String> {
 /// Returns Redis's error if any two prefixes overlap.
 fn overlap(existing: &[Bytes], new: &[Bytes]) -> Option<String> {
     // If any two prefixes overlap, then two that are adjacent in sort order do.
+    // The number is the position in `new` followed by `existing`. It shows which list a prefix is from.
     let mut sorted: Vec<(&Bytes, usize)> = new.iter().chain(existing).zip(0..).collect();
     sorted.sort_unstable();
     let pair = sorted.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0))?;

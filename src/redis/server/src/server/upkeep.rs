@@ -19,6 +19,8 @@ async fn save_now(call: &Call<'_>) -> Result<(), SaveError> {
     start_save(call)?.await
 }
 
+/// Starts a save, which takes snapshots and then writes a dump file if `--dbfilename` is set. The save
+/// continues if the returned future is dropped.
 fn start_save(call: &Call<'_>) -> Result<impl Future<Output = Result<(), SaveError>> + use<>, SaveError> {
     let config = &call.shared.config;
     let dump = call.shared.dump_writer.get().zip(config.dbfilename.as_ref());

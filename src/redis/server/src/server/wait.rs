@@ -12,7 +12,9 @@ use crate::session::WriteScope;
 
 /// The arguments of `WAIT`.
 struct WaitOptions {
+    /// The number of followers that must have the writes.
     required: usize,
+    /// `None` waits without a limit, as a timeout of 0 requests.
     deadline: Option<Instant>,
 }
 

@@ -24,6 +24,8 @@ impl AsOf {
         Self { revision: found.revision, version: found.entry.as_ref().map_or(0, |entry| entry.version) }
     }
 
+    /// Returns the position of a reply of which only the version is known. Its revision is the earliest
+    /// that has this version.
     pub(super) fn version(version: u64) -> Self {
         Self { revision: Revision::earliest_with(version), version }
     }

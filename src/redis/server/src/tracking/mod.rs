@@ -62,6 +62,7 @@ pub(crate) struct WrittenSlots {
 /// A client that tracks keys.
 #[derive(Debug)]
 pub(crate) struct TrackingClient {
+    /// The connection's queue of push messages. Its id is the `client_id` in this module.
     pub(crate) mailbox: Arc<Mailbox>,
     /// The `REDIRECT` target, which receives the invalidations instead.
     pub(crate) redirect: Option<Arc<RespClient>>,
@@ -121,6 +122,7 @@ struct TrackerState {
     /// The feed position up to which the background task or [`Tracker::catch_up`] has processed changes.
     cursor: WatchCursor,
     is_feed_running: bool,
+    /// The maximum number of keys in `keys` (`tracking-table-max-keys`).
     keys_max: usize,
     clients: BTreeMap<u64, TrackingClient>,
     broadcast_clients: BTreeSet<u64>,

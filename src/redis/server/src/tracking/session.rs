@@ -45,7 +45,9 @@ pub(crate) struct Tracking {
     /// The id of the connection's mailbox.
     pub(crate) client_id: u64,
     pub(crate) mode: TrackingMode,
+    /// The prefixes of the broadcast mode.
     pub(crate) prefixes: Vec<Bytes>,
+    /// The memory that is charged to the client for `prefixes`.
     pub(crate) prefix_bytes: usize,
     /// `NOLOOP`: no invalidations for the client's own writes.
     pub(crate) no_loop: bool,
@@ -68,6 +70,7 @@ enum WrittenKeys {
     None,
     /// The client's commands may change these cached keys and no others.
     Some(Vec<Key>),
+    /// The commands may change keys that they do not name.
     Any,
 }
 

@@ -4,6 +4,9 @@
 //! master or a replica. If a node appeared as both, redis-py would treat a leader as a replica and omit its
 //! keys from `SCAN` and `DBSIZE`. A node that leads any slots therefore appears only as a master. A voter
 //! that leads none appears as a replica of the slots that it stores.
+//!
+//! The master of a slot range is its `contact`: the group's leader or, while there is none, a voter that
+//! queues requests until there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -16,6 +19,7 @@ use quorate_primitives::slot::SLOTS;
 
 /// The current topology, as reported to Redis Cluster clients.
 pub(super) struct ClusterReport<'a> {
+    /// The cluster id, from which the node ids are derived.
     pub(super) cluster: String,
     pub(super) topology: &'a Topology,
 }
@@ -155,6 +159,7 @@ impl ClusterReport<'_> {
         let role = if master.is_some() { "slave" } else { "master" };
         let me = if node == self.topology.me { "myself," } else { "" };
 
+        // `contact_ms` is the Unix time of the last message from the node, or 0 if there has been none.
         let (fails, contact_ms, link) = match self.topology.health.get(&node) {
             None => ("", 0, "connected"),
             Some(&PeerHealth { state: PeerState::Alive, contact_ms }) => ("", contact_ms, "connected"),
@@ -224,6 +229,7 @@ pub(crate) fn host_and_port(address: &str) -> (String, u16) {
     (host.trim_start_matches('[').trim_end_matches(']').to_owned(), port.parse().unwrap_or(0))
 }
 
+/// Returns the 64-bit FNV-1a hash of `salt` followed by `text`.
 fn fnv(text: &str, salt: u8) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     [salt].into_iter().chain(text.bytes()).fold(0xcbf2_9ce4_8422_2325, step)
