@@ -247,7 +247,9 @@ impl Drop for ClientAccount {
 #[derive(Debug)]
 pub struct MemoryCharge {
     account: Arc<ClientAccount>,
+    /// The bytes that count towards the node's total.
     own: usize,
+    /// The bytes that are charged to a shared account, and count here only for the order of eviction.
     shared: usize,
 }
 
@@ -257,7 +259,8 @@ impl MemoryCharge {
         self.own
     }
 
-    /// Sets the size of the buffer. This may evict clients, including the owner of the buffer.
+    /// Sets the size of the buffer, rounded down to a multiple of `CLIENT_MEMORY_UNIT_BYTES` so that small
+    /// changes update no shared counter. This may evict clients, including the owner of the buffer.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % CLIENT_MEMORY_UNIT_BYTES;

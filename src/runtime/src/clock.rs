@@ -55,8 +55,8 @@ pub fn suspended_ms() -> u64 {
     (ns(ClockId::Boottime) / NS_PER_MS).saturating_sub(ns(ClockId::Monotonic) / NS_PER_MS)
 }
 
-/// Returns the wall clock, in ms since 1970. It may step in both directions, so keys expire by group time and
-/// not by this clock.
+/// Returns the wall clock, in ms since 1970. It may step in both directions, so keys expire by their
+/// group's replicated clock and not by this one.
 pub fn wall_ms() -> u64 {
     #[cfg(feature = "simulation")]
     if let Some(world) = world() {

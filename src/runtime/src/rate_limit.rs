@@ -1,4 +1,4 @@
-//! Per-node rate limiting, by namespace or by token. The caller supplies the current time.
+//! Per-node rate limiting, by namespace or by access token. The caller supplies the current time.
 //!
 //! This is the virtual scheduling form of the generic cell rate algorithm (GCRA, ITU-T I.371): each operation
 //! has a theoretical arrival time, a fixed interval after the previous one, and may arrive up to one second
@@ -37,7 +37,8 @@ impl<K> Default for RateLimiter<K> {
 }
 
 impl<K: Ord> RateLimiter<K> {
-    /// Replaces all limits. An unchanged limit keeps its state. Calls must not overlap.
+    /// Replaces all limits, which are in operations per second. An unchanged limit keeps its state. Calls
+    /// must not overlap.
     pub fn set(&self, limits: impl Iterator<Item = (K, u64)>) {
         let before = self.rates.load_full();
         let mut rates = BTreeMap::new();
