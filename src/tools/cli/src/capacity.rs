@@ -3,7 +3,8 @@
 //!
 //! The sources of the estimates:
 //!
-//! - Bytes per key: the map's own memory accounting, and the resident memory of nodes with 3 million keys.
+//! - Bytes per key: the memory accounting of the map that stores a node's entries, and the resident memory
+//! of nodes with 3 million keys. The map packs small entries into blocks of memory, called pages.
 //! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
 //! - CPU time: `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may
 //!   need less.
@@ -17,9 +18,11 @@ use serde::Serialize;
 
 /// The overhead of an entry beyond its key and value, in bytes: its record and its index in a page.
 const ENTRY_EXTRA_BYTES: u64 = 30;
+/// The extra overhead of an entry that has an expiry time.
 const EXPIRY_TIME_BYTES: u64 = 16;
 /// The extra overhead of a value that is too large for a page, in bytes.
 const LARGE_EXTRA_BYTES: u64 = 64;
+/// A value of more bytes than this is too large for a page.
 const LARGE_BYTES: u64 = 512;
 /// Memory of a node without keys, bytes.
 const NODE_BYTES: u64 = 45 << 20;
@@ -71,8 +74,11 @@ pub(crate) struct PlanArgs {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct ClusterPlan {
     keys: u64,
+    /// The expected resident memory.
     memory_bytes: u64,
+    /// The recommended `--memory-max`: `memory_bytes` plus headroom.
     memory_max_bytes: u64,
+    /// The memory limit that the container or machine needs for that `--memory-max`.
     container_bytes: u64,
     disk_bytes: u64,
     network_bytes_per_second: u64,

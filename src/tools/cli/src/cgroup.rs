@@ -17,6 +17,9 @@ pub(crate) fn memory_limit() -> Option<u64> {
 fn lowest_limit(membership: &str, mount: &Path) -> Option<u64> {
     let limits = membership.lines().filter_map(|line| {
         let (controllers, cgroup) = line.split_once(':')?.1.split_once(':')?;
+
+        // A line is `ID:CONTROLLERS:PATH`. The line of cgroup v2 names no controllers, and its file says
+        // `max` if there is no limit, which does not parse as a number.
         let (root, file) = if controllers.is_empty() {
             (mount.to_owned(), "memory.max")
         } else if controllers.split(',').any(|controller| controller == "memory") {

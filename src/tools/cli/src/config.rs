@@ -188,6 +188,7 @@ pub(crate) fn as_toml(given: &RawSetting) -> Option<String> {
     Some(format!("{} = {value}\n", given.name))
 }
 
+/// The value name by which the list of settings marks a boolean setting.
 const YES_NO: &str = "yes|no";
 
 /// The flags that were given on the command line, by name.

@@ -123,7 +123,8 @@ const EXAMPLES: &[Example] = &[
     ("Print only the version number", "quorate version -o raw"),
 ];
 
-/// Returns the examples of a command, such as `quorate backup`, and of its subcommands.
+/// Returns the examples of a command, such as `quorate backup`, and of its subcommands. For `quorate`
+/// alone, returns the overview.
 pub(crate) fn of(path: &str) -> Vec<Example> {
     if !path.contains(' ') {
         return OVERVIEW.to_vec();

@@ -1,4 +1,6 @@
-//! `quorate group` and `quorate slots`: manage the cluster's Raft groups and the slots that they own.
+//! `quorate group` and `quorate slots`: manage the cluster's Raft groups and the slots that they own. Once
+//! an operator has changed a group's voters, the group is *placed manually*: the rebalancer replaces only
+//! its dead or drained voters.
 
 use hyper::Method;
 use quorate_api::types::GroupView;
@@ -177,6 +179,8 @@ async fn remove_voter(
         let view: GroupView = session.client.call(view_request(group)).await?.read()?;
         let voters = &view.summary.voters;
         let left: Vec<NodeId> = voters.iter().copied().filter(|&voter| voter != node).collect();
+
+        // Group 0 stores the cluster's metadata, so every node keeps a replica of it.
         let effect = if group == 0 { "becomes a learner" } else { "drops its replica" };
         let plan = format!(
             "Group {group}: voters {} become {}; node {node} {effect}. The group is then placed manually.",

@@ -41,6 +41,7 @@ impl KeyArgs {
     }
 }
 
+/// Percent-encodes text for a URL.
 pub(crate) fn encode(text: &str) -> String {
     quorate_client::encode(text.as_bytes())
 }
@@ -93,6 +94,7 @@ fn render_entry(entry: PrintedEntry) -> String {
     text(&entry.value)
 }
 
+/// Returns the content of a JSON string, or any other JSON value verbatim.
 pub(crate) fn text(value: &RawValue) -> String {
     serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }

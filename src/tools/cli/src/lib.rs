@@ -166,6 +166,8 @@ pub fn main() -> ExitCode {
     } else {
         match usage::parse() {
             Ok(cli) => (cli.global.output, run(cli)),
+            // `usage::parse` returns an error only if the arguments request JSON output. Otherwise it
+            // exits.
             Err(failure) => (Format::Json, Err(failure)),
         }
     };
@@ -228,6 +230,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
     }
 }
 
+/// Runs a command that connects to a cluster. `name` is the command's name, so that a hint never suggests
+/// the command that has just failed.
 fn run_with_session<A>(
     name: &str,
     global: GlobalArgs,

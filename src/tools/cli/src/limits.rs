@@ -17,7 +17,8 @@ pub const EXPORT_RESTORE_BYTES_MAX: usize = 16 << 20;
 /// A collection that is too large for one `RESTORE` is written with several commands, each with about this
 /// many bytes of elements.
 pub const EXPORT_COMMAND_BYTES: usize = 256 << 10;
-/// The bytes of commands after which a mirror waits for the replies of Redis.
+/// The bytes of commands after which a mirror (`quorate mirror`, which continuously copies keys) waits for
+/// the replies of Redis.
 pub const MIRROR_PIPELINE_BYTES: usize = 4 << 20;
 /// The `COUNT` with which a mirror scans the keys of Redis.
 pub const MIRROR_SCAN_KEYS: usize = 500;

@@ -1,4 +1,6 @@
-//! `quorate node`: lists, adds, drains and removes nodes, and reports whether one may stop.
+//! `quorate node`: lists, adds, drains and removes nodes, and reports whether one may stop. Group 0, the
+//! meta group, stores the cluster's metadata. Every node has a replica of it, so a drain empties a node
+//! only of the other groups.
 
 use std::time::Duration;
 
@@ -202,7 +204,8 @@ fn leaving_nodes(
     Err(Failure::new(Exit::Conflict, "Too few nodes would stay", detail).suggest_command("node list"))
 }
 
-/// Sets or clears the nodes' drained flag. When setting it, waits until they host no replicas.
+/// Sets or clears the nodes' drained flag. When setting it, waits until they are voters of no group but
+/// group 0.
 async fn drain(session: &mut ApiSession, ids: &[NodeId], drained: bool) -> Result<(), Failure> {
     let mut responses = Vec::new();
     for id in ids {

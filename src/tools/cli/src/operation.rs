@@ -19,6 +19,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 const OPERATIONS: &str = "/v1/operations";
+/// The longest that the server waits for the result of the request that starts an operation.
 const SERVER_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the server waits for the result before the client starts to poll for progress.
 const PROGRESS_AFTER: Duration = Duration::from_millis(400);
@@ -127,9 +128,10 @@ pub(crate) async fn run_quietly(
 /// Returns a text that changes for as long as an operation makes progress. The wait for the operation times
 /// out when this text stops changing.
 ///
-/// A transfer may show no progress for a while, as when a replica loads a large snapshot. The server knows
-/// how long that may take, and ends an operation that takes longer. For a transfer or a consistency check,
-/// it is therefore enough that the server keeps updating the operation's timestamp.
+/// A transfer, which copies a group's data to a replica, may show no progress for a while, as when the
+/// replica loads a large snapshot. The server knows how long that may take, and ends an operation that
+/// takes longer. For a transfer or a consistency check, it is therefore enough that the server keeps
+/// updating the operation's timestamp.
 fn heartbeat(operation: &Operation) -> String {
     let is_supervised = operation.transfer.is_some() || operation.kind == OperationKind::Verify;
     format!("{} {}", operation.detail, if is_supervised { operation.updated_ms } else { 0 })

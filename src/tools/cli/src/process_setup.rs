@@ -1,4 +1,4 @@
-//! Process setup: termination signals, exit with the parent process, the open file limit and runtime threads.
+//! Process setup: exit with the parent process, the open file limit, the allocator and runtime threads.
 
 use std::io;
 use std::thread::available_parallelism;
@@ -60,8 +60,8 @@ fn lower_connection_limits(config: &mut Config, open_files: usize) {
     }
 }
 
-/// Applies the memory plan to what the whole process shares: the allocator and the memory limit of Lua
-/// scripts. Call this before any other thread starts.
+/// Applies the memory plan, which divides the node's memory among its consumers, to what the whole process
+/// shares: the allocator and the memory limit of Lua scripts. Call this before any other thread starts.
 pub(crate) fn apply_memory_plan(plan: &MemoryPlan, threads: usize) {
     // Limit the number of allocator heaps only in a container with a memory limit. With ample memory, it is
     // better that the threads which load the snapshots do not share a heap.

@@ -127,6 +127,8 @@ fn even_factor_warning(factor: usize) -> Option<String> {
 async fn warn_of_pending_groups(session: &ApiSession) -> Result<(), Failure> {
     let cluster: ClusterView = session.client.call(status::request()).await?.read()?;
     let factor = cluster.replication_factor;
+
+    // The replication factor does not apply to group 0, which stores the cluster's metadata.
     let pending = cluster.groups.iter().filter(|group| group.id != 0 && group.voters.len() != factor);
     let pending: Vec<_> = pending.map(|group| group.id).collect();
     if !pending.is_empty() {
@@ -218,6 +220,8 @@ impl MoveTracker {
     }
 }
 
+/// Returns whether `group` shows the result of a move. A move of slots counts once the group has more slots
+/// than `slots_before`.
 fn is_in_effect(kind: MoveKind, node: Option<u64>, slots_before: u32, group: &GroupSummary) -> bool {
     match (kind, node) {
         (MoveKind::AddReplica, Some(node)) => group.voters.contains(&node),

@@ -41,8 +41,8 @@ impl DemoDir {
         }
     }
 
-    /// Removes a temporary directory, unless nodes that the user restarted still use it. Returns the message
-    /// to print.
+    /// Removes a temporary directory, unless nodes still use it. `left` names the nodes that still run
+    /// because the user restarted them. Returns the message to print.
     pub(super) fn close(self, plan: &DemoPlan, left: &[NodeId]) -> String {
         let path = self.path().to_owned();
         if let Some(first) = left.first() {

@@ -30,7 +30,9 @@ use crate::tls;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const READY_POLL: Duration = Duration::from_millis(100);
+/// The timeout of a request for a node's readiness or for the status line.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+/// The subdirectory of the data directory that holds the generated certificates.
 const CERTIFICATES: &str = "tls";
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,6 +84,8 @@ pub(crate) async fn run(args: DemoArgs, mut output: Output) -> Result<(), Failur
         () = signals.next() => Ok(()),
     };
     print_if_terminal("\nStopping the nodes…");
+
+    // A second signal kills the nodes instead of waiting for them.
     tokio::select! {
         () = children.stop() => {}
         () = signals.next() => children.kill(),

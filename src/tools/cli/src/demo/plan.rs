@@ -97,6 +97,7 @@ impl DemoPlan {
         Ok(())
     }
 
+    /// Suggests a command line with all ports shifted by 10,000, in the direction that keeps them valid.
     fn command_with_other_ports(&self) -> String {
         let ports = self.ports.map(|port| if port < 30_000 { port + 10_000 } else { port - 10_000 });
         format!("{} demo {}", self.quoted_program(), port_flags(ports))
@@ -177,6 +178,7 @@ fn check_no_overlap(ports: &Ports, count: u16) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns the number of nodes that an earlier demo has left in `dir`.
 fn found_in(dir: &Path) -> u16 {
     (1..=NODES_MAX).take_while(|id| dir.join(format!("node-{id}")).is_dir()).count() as u16
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::plan::DemoPlan;
 use crate::status;
 
-/// The metrics that count the writes a node acknowledged to its clients.
+/// The metrics that count the writes a node acknowledged to its HTTP clients.
 const WRITES_METRICS: [&str; 2] = [
     "quorate_http_requests_total{operation=\"write\",class=\"2xx\"}",
     "quorate_http_requests_total{operation=\"delete\",class=\"2xx\"}",
@@ -28,9 +28,13 @@ pub(super) async fn is_ready(client: &ApiClient) -> bool {
 /// A line that each update overwrites.
 #[derive(Debug)]
 pub(super) struct StatusLine {
+    /// A client that uses whichever node responds.
     any: ApiClient,
+    /// One client for each node, to read its metrics.
     each: Vec<ApiClient>,
+    /// Whether stderr is a terminal, so that the line is shown.
     is_live: bool,
+    /// The time of the last update, and the total number of writes then.
     last: Option<(Instant, u64)>,
 }
 
@@ -49,6 +53,8 @@ impl StatusLine {
         let cluster = self.cluster().await;
         let keys = self.keys().await;
         let rate = self.rate().await;
+
+        // The control sequence returns to the start of the line and erases it.
         stderr(&format!("\r\x1b[K{}", line(cluster.as_ref(), self.each.len(), keys, rate)));
     }
 
@@ -69,7 +75,8 @@ impl StatusLine {
         groups.iter().filter(|group| group.summary.id != 0).map(|group| group.keys).sum()
     }
 
-    /// Returns the writes per second since the last update. Returns `None` if a node restarted in between.
+    /// Returns the writes per second since the last update. Returns `None` at the first update, if no node
+    /// reports writes, or if the total has fallen because a node has stopped or restarted.
     async fn rate(&mut self) -> Option<f64> {
         let mut total = None;
         for client in &self.each {
@@ -104,7 +111,7 @@ fn line(cluster: Option<&ClusterView>, nodes: usize, keys: Option<u64>, rate: Op
     line
 }
 
-/// Returns `leaders 0:1 1:2 2:-`, or only a count if there are many groups.
+/// Returns `leaders 0:1 1:2 2:-` (each group with its leader), or only a count if there are many groups.
 fn leaders(groups: &[GroupSummary]) -> String {
     if groups.len() > GROUPS_NAMED_MAX {
         let led = groups.iter().filter(|group| group.leader.is_some()).count();

@@ -21,8 +21,8 @@ const MEMORY_USED_MAX: u64 = 80;
 /// The nearly-full threshold, in percent of the memory limit, for a node with an eviction policy. Above it,
 /// eviction is not freeing enough memory.
 const EVICTING_MEMORY_USED_MAX: u64 = 98;
-/// A user's part of the memory budget for idempotency records counts as nearly full from this percentage
-/// on.
+/// Idempotency records store the results of requests, so that a retry is not applied twice. A user's part
+/// of their memory budget counts as nearly full from this percentage on.
 const IDEMPOTENCY_NEARLY_FULL: u64 = 80;
 /// The largest clock skew between nodes that is not reported, in ms. It is generous, because it includes the
 /// responses' network latency.
@@ -30,9 +30,11 @@ const CLOCKS_APART_MAX_MS: u64 = 1_000;
 
 /// A node's memory may reach this multiple of the `quorate plan` estimate without being reported.
 const PLANNED_FACTOR_MAX: u64 = 2;
+/// A certificate with fewer days left is reported.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 const DAY_MS: i64 = 86_400_000;
 
+/// Runs all checks. `has_verified` says that `--verify` has just requested a comparison of all replicas.
 pub(super) fn examine(cluster: &ClusterView, groups: &[GroupView], has_verified: bool) -> Vec<Finding> {
     let nodes = &cluster.nodes;
     let checks = [
@@ -146,6 +148,7 @@ fn nodes_up(cluster: &ClusterView) -> Vec<Finding> {
     check.or_passed(up)
 }
 
+/// Reports broken, slow and narrow links between nodes. A narrow link carries small probes but not data.
 fn links(cluster: &ClusterView) -> Vec<Finding> {
     let mut check = Check::new("links");
     for (node, link) in cluster.impaired_links() {
@@ -269,6 +272,7 @@ fn locks(cluster: &ClusterView, groups: &[GroupView]) -> Vec<Finding> {
     check.problems
 }
 
+/// Returns the advice for a group that has a leader but is not fully healthy.
 fn remedy(cluster: &ClusterView, group: &GroupSummary, health: &GroupHealth) -> String {
     if let Some(own) = cluster.transfers.iter().find(|own| own.group == group.id) {
         return format!("wait for node {} ({})", own.node, own.transfer);
@@ -330,6 +334,7 @@ fn placement(cluster: &ClusterView) -> Vec<Finding> {
 /// Advises to remove groups if there are more than the nodes need. Surplus groups only cost throughput, so
 /// they do not count as a problem.
 fn surplus_groups(cluster: &ClusterView) -> Vec<Finding> {
+    // Group 0 stores the cluster's metadata, and is always needed.
     let groups: Vec<_> = cluster.groups.iter().map(|group| group.id).filter(|&id| id != 0).collect();
     let count = groups.len();
     let nodes = cluster.nodes.len();

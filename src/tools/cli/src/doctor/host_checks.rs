@@ -14,6 +14,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
 
+/// The number of test writes, each of `SYNC_BYTES` arbitrary bytes, whose fsync is timed.
 const SYNCS: usize = 20;
 const SYNC_BYTES: usize = 4 << 10;
 /// The highest acceptable median sync time. Every write waits for a sync.

@@ -92,12 +92,14 @@ fn parse(name: &str, text: Option<&str>) -> Option<Config> {
     if let Some(text) = text {
         SETTINGS.iter().find(|setting| setting.name == name)?.apply(&mut settings, text).ok()?;
     }
+
+    // The order in which the commands are listed is not a difference.
     settings.node.disabled_commands.sort();
     Some(settings.node)
 }
 
-/// Reports the seeds that belong to another cluster. Each address is reported once, although most nodes
-/// have the same seeds.
+/// Reports the seeds (the addresses through which a node finds its cluster) that belong to another cluster.
+/// Each address is reported once, although most nodes have the same seeds.
 fn foreign_seeds(seeds: &[ForeignSeed]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, ForeignSeed { seed, cluster_id, .. }) in seeds.iter().enumerate() {

@@ -17,7 +17,8 @@ use super::rdb::RdbServer;
 use super::{Encoder, Export, ExportArgs};
 use crate::program_name;
 
-/// Replaces the dump at `path`, in the oldest format that can hold the data.
+/// Replaces the dump at `path`, in the oldest format that can hold the data. It tries the format of Redis
+/// 7.0 first, and starts again with a newer one if a hash has field TTLs.
 pub(crate) fn write_dump(node: ClusterNode, path: PathBuf) -> DumpFuture {
     Box::pin(async move {
         // A fixed temporary name is safe, because only one save runs at a time. It also overwrites any file
@@ -50,6 +51,8 @@ async fn write(node: &ClusterNode, path: &Path, server: RdbServer) -> anyhow::Re
         export: Export::new(args, Counter::default()),
         file,
         data_dir: config.data_dir.clone(),
+        // Keep the space that the node must not use on a tmpfs, plus enough for it to accept writes and for
+        // its log to grow.
         kept_free_bytes: config.host.withheld_bytes
             + config.disk_plan().resume_bytes.max(config.disk_plan().kept_free_bytes),
     };

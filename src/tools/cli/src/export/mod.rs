@@ -129,8 +129,11 @@ async fn export(
 struct Export {
     args: ExportArgs,
     scanned: Counter,
+    /// Splits the stream into frames: a head, pages of keys, and an end.
     reader: BackupReader,
+    /// Decodes the pages into records.
     pages: PageReader,
+    /// `None` until the head has arrived, and after the end.
     encoder: Option<Encoder>,
 }
 

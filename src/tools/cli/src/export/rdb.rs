@@ -38,6 +38,7 @@ pub(super) struct RdbExport {
     writer: RdbWriter,
     selection: DatabaseSelection,
     names: BTreeMap<NamespaceId, String>,
+    /// When the backup was taken, in Unix ms. Hash fields that had expired by then are left out.
     taken_ms: u64,
     /// The namespaces in which the backup had keys, whether they are selected or not.
     seen: BTreeSet<NamespaceId>,
@@ -59,6 +60,9 @@ impl RdbExport {
             RdbServer::Valkey9 => RdbFormat::Valkey9,
         };
         let mut writer = RdbWriter::start(out, format);
+
+        // The numbered namespaces, which are the Redis databases, share the libraries of the default
+        // namespace. Any other namespace has its own.
         let first = selection.first_namespace();
         let owner = if first < NUMBERED_NAMESPACES { DEFAULT_NAMESPACE } else { first };
         for library in head.libraries.iter().filter(|library| library.namespace == owner) {

@@ -1,7 +1,8 @@
 //! Warns if the group time (a group's replicated clock) of a mirrored cluster is far from the wall clock.
 //!
-//! A mirror resolves conflicting writes by their group time, so the writes of a cluster whose group time is
-//! ahead win against later writes of the other cluster.
+//! A mirror continuously copies keys from one cluster to another. It resolves conflicting writes by their
+//! group time, so the writes of a cluster whose group time is ahead win against later writes of the other
+//! cluster.
 
 use std::time::Duration;
 
@@ -52,6 +53,7 @@ async fn largest_offset_ms(client: &Client) -> Result<i64, ClientError> {
 }
 
 fn describe(role: &str, offset_ms: i64) -> String {
+    // Round to whole seconds.
     let distance = format_duration(offset_ms.unsigned_abs().saturating_add(500) / 1000 * 1000);
     let (direction, effect) = if offset_ms > 0 {
         ("ahead of", "its writes can win against later writes of the other cluster")

@@ -30,15 +30,21 @@ use tokio::time::{Instant, timeout};
 use crate::redis_commands::shown_key;
 
 pub(super) const SCHEME: &str = "kafka://";
-/// The namespace in which the source cluster stores the mirror's cursor.
+/// The namespace in which the source cluster stores the mirror's cursor, which is its position in the
+/// change feed.
 const CURSORS: &str = "mirrors";
+/// The most change events that are collected for one write to Kafka.
 const BATCH_EVENTS_MAX: usize = 1000;
 /// The largest batch of records, in bytes. A broker accepts about twice as much by default.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// The largest record that is sent, in bytes. By default, a broker closes the connection at 100 MiB.
 const RECORD_BYTES_MAX: usize = 96 << 20;
+/// The number of keys in one page of a full copy.
 const PAGE_KEYS: usize = 500;
+/// How long a full copy waits for changes before it writes its next page.
 const BETWEEN_PAGES: Duration = Duration::from_millis(1);
+/// The shortest time between two saves of the cursor. It is not saved during a full copy, so an interrupted
+/// copy starts again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic to which keys are mirrored.
@@ -97,7 +103,8 @@ impl KafkaMirror {
         let after = saved.get(&self.cursor_key).await.map_err(read_failed)?;
         let after = after.and_then(|entry| entry.value.text().map(str::to_owned));
 
-        // The cursor of the full copy's next page. `None` once the copy is complete.
+        // The scan cursor of the full copy's next page: empty for the first page, and `None` once the copy
+        // is complete.
         let mut page = after.is_none().then(String::new);
         let options = WatchOptions { prefix: self.prefix.clone(), after, ..WatchOptions::default() };
         let mut changes = self.from.changes(options);

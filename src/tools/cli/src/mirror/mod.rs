@@ -34,6 +34,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The most failed keys that one progress report names.
 const REPORTED_KEYS_MAX: usize = 5;
 
+/// The hint for a `--to` that cannot be parsed.
 const KAFKA: &str = "for kafka://HOST:PORT/TOPIC, build with: cargo build --release --features kafka";
 
 #[derive(Debug, clap::Args)]
@@ -67,9 +68,13 @@ type RunningMirrors = Arc<Mutex<Vec<Arc<MirrorStats>>>>;
 
 /// The sums of the statistics of all mirrors.
 struct Totals {
+    /// The number of key states (values or deletions) that the destination applied.
     applied: u64,
+    /// The number of key states that the destination skipped because it had newer ones.
     stale: u64,
+    /// The number of full copies that were started.
     copies: u64,
+    /// The keys that could not be mirrored and are being retried, each with the reason.
     failed: Vec<(Bytes, String)>,
     /// The largest lag. It is unknown until every mirror has completed a full copy.
     lag: Option<Duration>,

@@ -333,7 +333,8 @@ fn value_max(value: &str) -> anyhow::Result<Option<String>> {
     Ok((bytes < quorate_primitives::limits::VALUE_BYTES_CEILING as u64).then(|| value.to_owned()))
 }
 
-/// Redis counts microseconds, and disables the log with a negative number.
+/// Redis counts microseconds, and disables the log with a negative number. Quorate disables it with 0, so
+/// any other threshold is rounded up to at least 1 ms.
 fn slow_log(value: &str) -> anyhow::Result<Option<String>> {
     let micros: i64 = value.parse().map_err(|_| anyhow!("`{value}` is not a number of microseconds"))?;
     let ms = u64::try_from(micros).map_or(0, |micros| micros.div_ceil(1000).max(1));

@@ -31,6 +31,8 @@ and the working directory as the data directory. Its port for Redis Cluster clie
 
 /// Returns the page without its heading.
 pub(crate) fn body() -> String {
+    // Each section has a title, the heading of its second column, a count of directives, and its rows. The
+    // loop below selects a section by its index.
     let mut sections = [
         ("Mapped to a setting", "Setting", 0, String::new()),
         ("Refused", "Alternative", 0, String::new()),

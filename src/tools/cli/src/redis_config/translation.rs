@@ -1,5 +1,6 @@
 //! Translates the directives of Redis into Quorate's settings. As in Redis, the last directive of a name
-//! wins.
+//! wins, except that `user` and `rename-command` accumulate, and a relative `dir` continues the previous
+//! one.
 //!
 //! `apply` handles each directive according to the table in `directives.rs`. The settings that depend on
 //! several directives, such as the listen address, are then derived by one rule each.
@@ -17,6 +18,8 @@ use super::directives::{DIRECTIVES, Mapping, Outcome, Row, outcome_of};
 use super::syntax::Directive;
 
 const PORT_DEFAULT: u16 = 6379;
+/// Redis's default: all IPv4 addresses, and all IPv6 addresses. A leading `-` marks an address as optional,
+/// so that the server also starts if it is unavailable.
 const BIND_DEFAULT: &str = "* -::*";
 /// The settings in which Redis's defaults differ from Quorate's, apart from the address.
 const REDIS_DEFAULTS: [(&str, &str); 6] = [
@@ -186,6 +189,7 @@ impl<'a> Translator<'a> {
 
         let mut addresses = Vec::new();
         for (ip, is_optional) in self.bind_addresses()?.into_iter().filter(|_| port != 0) {
+            // The `resp` setting also marks optional addresses with `-`, but only after the first.
             let mark = if is_optional && !addresses.is_empty() { "-" } else { "" };
             addresses.push(format!("{mark}{}", SocketAddr::new(ip, port)));
         }
@@ -219,6 +223,8 @@ impl<'a> Translator<'a> {
                 (None, false) => return Err(self.problem("bind", &format!("`{host}` is not an address"))),
             }
         }
+
+        // Wildcards come first, so that the loop below can drop the addresses that they cover.
         given.sort_by_key(|(ip, is_optional)| (!ip.is_unspecified(), *is_optional));
         let mut addresses: Vec<(IpAddr, bool)> = Vec::new();
         for (ip, is_optional) in given {

@@ -24,6 +24,8 @@ use crate::redis_commands::{replace_key, shown_key};
 const SCAN_START: &str = "0";
 
 /// The entry of each key and the group time at which it was read, or `None` if the key does not exist.
+/// Group time is the replicated clock of the key's group, in ms. Expiry times refer to it, so they are
+/// converted to the wall clock for Redis.
 type Entries = BTreeMap<Bytes, Option<(Entry, u64)>>;
 
 /// A database that a mirror keeps equal to a namespace.
@@ -96,6 +98,7 @@ impl RedisDatabase {
 impl MirrorDestination for RedisDatabase {
     type Error = RedisError;
 
+    /// The Redis is an exact copy: it accepts every state, without comparing it to the one that it has.
     const RESOLVES_CONFLICTS: bool = false;
 
     async fn keys(&self, prefix: &str, cursor: Option<&str>) -> Result<KeysPage, RedisError> {
@@ -128,6 +131,7 @@ impl MirrorDestination for RedisDatabase {
         self.write(entries, &states.read_ms).await
     }
 
+    /// Applies the state of one key whose value arrives in parts, because it may have any size.
     async fn merge_parts(&self, mut parts: StateParts) -> Result<MergedStates, RedisError> {
         let mut assembler = PartAssembler::default();
         while let Some(part) = parts.next_part().await? {

@@ -71,7 +71,8 @@ struct DatabaseMirrors {
 /// A point in time that the mirrors have to pass.
 #[derive(Clone, Copy)]
 struct Barrier {
-    /// The boot clock time by which the groups had applied all writes before the barrier, in ns.
+    /// The time by which the groups had applied all writes before the barrier, in ns since this machine
+    /// started (the boot clock).
     applied_ns: u64,
     /// Whether the barrier was set after the signal to stop.
     is_last: bool,
@@ -162,6 +163,8 @@ impl RedisMirror {
             DatabaseMirrors { server: Arc::new(server), stats: BTreeMap::new(), tasks: JoinSet::new() };
         let mut pending: Option<Barrier> = None;
         let mut has_caught_up = false;
+
+        // The namespaces that are not mirrored, and about which the user has already been warned.
         let mut left_out = BTreeSet::new();
 
         loop {

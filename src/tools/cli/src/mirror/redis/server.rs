@@ -1,4 +1,5 @@
-//! The one connection through which a mirror writes to a Redis or Valkey.
+//! The one connection through which a mirror (`quorate mirror`) copies the cluster's keys to a Redis or
+//! Valkey.
 //!
 //! It reconnects when it breaks, but only to the same server process. After a restart or a failover, the
 //! server may lack writes that it had acknowledged, so every request fails with [`RedisError::Restarted`].
