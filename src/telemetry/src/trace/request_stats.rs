@@ -74,7 +74,8 @@ pub struct RequestTimings {
     pub read_index: Duration,
     /// The time until another node responded to the forwarded request, including its processing.
     pub forwarded: Duration,
-    /// The total time spent waiting for a lock or a fill lease of another client.
+    /// The total time spent waiting for another client's lock or fill lease (the exclusive right to fetch a
+    /// missing key from the origin).
     pub blocked: Duration,
 }
 

@@ -141,6 +141,8 @@ impl SlowRequest {
 }
 
 impl SlowLogEntry {
+    /// Writes the entry to the process log. `not_logged` is the number of lines that the rate limit has
+    /// dropped since the previous one.
     fn log(&self, not_logged: u64) {
         tracing::warn!(
             request_id = self.request_id,
