@@ -32,7 +32,9 @@ use crate::limits::{IMPORT_CONCURRENT_VALUE_BYTES_MAX, IMPORT_TRANSFER_ATTEMPTS_
 /// Up to this many bytes of keys are buffered and sorted by slot before sending. The cluster ingests adjacent
 /// slots faster.
 const SORT_BUFFER_BYTES: usize = 256 << 20;
+/// A request takes no further keys once its body has this size.
 const BATCH_BYTES: usize = 1 << 20;
+/// The maximum number of concurrent requests.
 const IN_FLIGHT_MAX: usize = 8;
 /// With a rate limit, each second's keys are spread over this many requests.
 const PACED_REQUESTS_PER_SECOND: u64 = 10;
@@ -112,6 +114,7 @@ pub(crate) struct KeySender {
     /// The rate limit, in keys per second.
     rate: Option<u64>,
     started: Instant,
+    /// The number of keys sent since `started`, for the rate limit.
     sent: u64,
     /// The buffered keys of each namespace: first those that are written only if they are absent, then
     /// those that replace existing keys.
@@ -190,6 +193,8 @@ impl KeySender {
         Ok(())
     }
 
+    /// Sends all buffered keys and waits for the responses. Returns the counts since the sender was
+    /// created.
     pub(crate) async fn flush(&mut self) -> Result<SentCounts, Failure> {
         self.send_all().await?;
         self.wait_for_in_flight(0).await?;
@@ -337,6 +342,8 @@ async fn send_chunks(
     for chunk in ImportChunk::split(TxnId(random::bits128()), key, chunk_bytes()) {
         let request = import_request(path.to_owned(), chunk.encode().into());
         let (response, is_unknown) = call_with_retries(client, &request).await;
+
+        // Only the last chunk writes the key. The earlier ones are merely staged.
         *is_uncertain |= is_unknown && is_last(&chunk.chunk);
         done = response?.parse()?;
         if done.existing > 0 {

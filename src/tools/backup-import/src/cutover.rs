@@ -4,6 +4,8 @@
 //!
 //! The comparison covers the key counts and a sample of values. If the counts differ, which expired keys
 //! and the cluster's own keys can cause, it also covers the names of all keys.
+//!
+//! The *ledger* is the stored record of the keys that the import has written, by a hash of their names.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -76,6 +78,7 @@ struct NamespaceComparison<'a> {
     namespace: &'a str,
     /// Whether the namespace has a maximum TTL, so that TTLs may differ.
     limits_ttl: bool,
+    /// The descriptions of the differences found so far, in all namespaces.
     differences: &'a mut BTreeSet<String>,
 }
 

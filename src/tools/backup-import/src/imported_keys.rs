@@ -41,6 +41,7 @@ pub(crate) fn key_id(key: &[u8]) -> KeyId {
 /// The stored header of an import ledger, which records the keys that an import wrote.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct LedgerHead {
+    /// The generation of the log that is in use. It is part of the keys of the chunks.
     generation: u64,
     /// The offset up to which all changes were imported. `None` if the next run must copy everything.
     offset: Option<ReplicationPosition>,
@@ -53,10 +54,14 @@ struct LedgerHead {
 /// The record, stored in the cluster, of the keys imported from one source.
 pub(crate) struct ImportLedger {
     client: Client,
+    /// The start of all of the ledger's own keys in the namespace `imports`.
     prefix: String,
     head: LedgerHead,
+    /// The imported keys, by namespace.
     keys: BTreeMap<String, BTreeSet<KeyId>>,
+    /// The number of chunks in the current generation of the log.
     chunks: usize,
+    /// The number of ids in those chunks, whether added or removed.
     logged_ids: usize,
     chunk_bytes_max: usize,
 }
@@ -172,6 +177,9 @@ impl ImportLedger {
             self.store_chunk(self.head.generation, self.chunks, chunk.clone()).await?;
             self.replay(&chunk).ok_or_else(|| damaged(&self.prefix))?;
         }
+
+        // Compact once loading the log costs over twice as much as loading a compacted one would, plus some
+        // slack. The cost is measured in key ids.
         let live_ids: usize = self.keys.values().map(BTreeSet::len).sum();
         let live_chunks = live_ids * size_of::<KeyId>() / self.chunk_bytes_max + self.keys.len();
         let cost = |ids: usize, chunks: usize| ids + chunks * IMPORT_LEDGER_CHUNK_COST;

@@ -36,7 +36,9 @@ struct Line<'a> {
     #[serde(default)]
     tags: Vec<String>,
     expires_at_ms: Option<u64>,
+    /// The remaining TTL. `expires_at_ms` takes precedence over it.
     expires_in_ms: Option<u64>,
+    /// An alternative to `expires_in_ms`, used only if that is absent.
     ttl_ms: Option<u64>,
 }
 

@@ -244,7 +244,8 @@ impl Importer<'_> {
             }
         };
 
-        // The first byte identifies the format: `REDIS` or `VALKEY` begins an RDB dump.
+        // The first byte identifies the format: `REDIS` or `VALKEY` begins an RDB dump, `Q` a Quorate
+        // backup, and `*` a Redis command.
         let mut first = Vec::new();
         File::open(path)?.take(1).read_to_end(&mut first)?;
         let mapping = DatabaseMapping { namespace: args.ns.clone(), only: None };

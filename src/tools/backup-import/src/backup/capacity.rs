@@ -28,7 +28,7 @@ struct Amount {
 /// divided among the groups in proportion to their slots.
 #[derive(Debug)]
 pub(super) struct Demand {
-    /// Keys with an earlier expiry time are not restored.
+    /// Keys that expire at or before this Unix time are not restored.
     expired_ms: u64,
     slots: BTreeMap<NamespaceId, BTreeMap<Slot, Amount>>,
     largest_string_bytes: usize,
@@ -73,7 +73,10 @@ impl Demand {
             );
         }
 
+        // Group 0 is the meta group, which stores no keys of clients.
         let groups = || cluster.groups.iter().filter(|group| group.id != 0 && group.slots > 0);
+
+        // The bytes of the namespaces that the restore leaves alone. The loop removes the restored ones.
         let mut kept: BTreeMap<NamespaceId, u64> =
             existing.values().map(|view| (view.db, view.bytes)).collect();
         for (id, name) in names {
@@ -105,7 +108,8 @@ impl Demand {
             }
         }
 
-        // Each node needs memory for its share of the restored keys and of the other namespaces.
+        // Each node needs memory for its part of the restored keys and of the other namespaces. The estimate
+        // treats all groups of a node as if they had as many bytes per slot as its fullest one.
         let kept_bytes: u64 = kept.values().sum();
         for node in &cluster.nodes {
             let Some(most) = node.memory_max_bytes.map(keys_bytes_max) else { continue };

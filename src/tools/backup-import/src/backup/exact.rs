@@ -145,6 +145,7 @@ impl ExactRestore<'_> {
     async fn namespaces(&self) -> Result<Vec<(NamespaceView, Vec<NamespaceId>)>, Failure> {
         let mut affected = Vec::new();
         for (listed_as, view) in self.target.namespaces().await? {
+            // A namespace may be listed under its database number as well as its name. Take it only once.
             if listed_as != view.name {
                 continue;
             }
@@ -235,6 +236,7 @@ impl ExactRestore<'_> {
         view: &NamespaceView,
         sources: &[NamespaceId],
     ) -> Result<usize, Failure> {
+        // The numbered databases share the libraries of the default namespace, and own none.
         if owner_of(view.db) != view.db {
             return Ok(0);
         }

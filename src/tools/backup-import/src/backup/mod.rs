@@ -480,6 +480,8 @@ async fn restore(
     .await;
 
     let (deletes, mut counts) = sender.finish(result).await?;
+
+    // The sender counts the deletions of `--exact` like writes, so they are subtracted here.
     counts.written -= deletes.written;
     counts.expired -= deletes.expired;
     counts.deleted = options.exact.then_some(deletes.written);
@@ -581,6 +583,8 @@ fn is_selected(only: Option<&str>, db: NamespaceId, name: &str) -> bool {
     only.is_none_or(|only| only == name || only == db.to_string())
 }
 
+/// Returns the names of a backup's namespaces by their ids, or of the one that `only` selects. A numbered
+/// database that the backup does not describe is named by its number.
 pub(crate) fn namespace_names(
     head: &BackupHead,
     only: Option<&str>,

@@ -17,6 +17,7 @@ pub(super) struct CommandLog<R> {
     input: BytesMut,
     /// The commands since `MULTI`.
     transaction: Option<VecDeque<Frame>>,
+    /// The commands of a transaction whose `EXEC` was read, and that have not been returned yet.
     committed: VecDeque<Frame>,
 }
 
@@ -78,6 +79,8 @@ pub(super) fn remove_trim_limit(frame: &mut Frame) {
     if !(frame[0].eq_ignore_ascii_case(b"xadd") || frame[0].eq_ignore_ascii_case(b"xtrim")) {
         return;
     }
+
+    // The options begin after the command's name and the key.
     let mut at = 2;
     while at + 1 < frame.len() {
         match &frame[at].to_ascii_lowercase()[..] {

@@ -42,6 +42,7 @@ pub(super) fn shift_command(frame: &mut Frame) -> bool {
     };
     let after_option = |from: usize| position("pxat", from).or(position("exat", from)).map(|at| at + 1);
 
+    // The index of the argument that holds the expiry time.
     let at = match &name[..] {
         b"pexpireat" | b"hpexpireat" => Some(2),
         b"set" => after_option(3),
@@ -69,6 +70,7 @@ pub(super) fn shift_command(frame: &mut Frame) -> bool {
     }
 }
 
+/// Shifts the expiry times of the hash fields in a `RESTORE` payload. Returns whether it has any.
 fn shift_payload(payload: &mut Bytes) -> bool {
     // `RESTORE` itself reports an invalid payload.
     let Ok(mut value) = RdbValue::load_for_import(payload) else { return false };

@@ -46,6 +46,8 @@ pub(super) struct Loader<'a> {
     resp: Resp,
     /// Whether commands may follow a dump. Expiry times are then [shifted](super::expiry_shift).
     has_commands: bool,
+    /// Whether the expiry time of any hash field was shifted, so that the hashes must be scanned at the
+    /// end.
     has_field_expiry_times: bool,
     keys: Vec<CopiedKey>,
     /// The selected database.
@@ -106,6 +108,8 @@ impl<'a> Loader<'a> {
         self.select("0".into()).await?;
 
         let mut dump_bytes = 0;
+
+        // A dump begins with `REDIS` or `VALKEY`.
         if !self.has_commands || matches!(first[..], [b'R' | b'V']) {
             dump_bytes =
                 rdb::for_each_item(path, &Counter::default(), async |item| self.add_item(item).await).await?;

@@ -88,6 +88,7 @@ fn import_once(config: &Config) -> Result<(), Failure> {
         File::open(data_dir).and_then(|dir| dir.sync_all()).map_err(in_data_dir)?;
     }
 
+    // If `node.json` is gone, an earlier start has set the files of Redis aside and has begun the move.
     if data_dir.join(COMPLETE).join("node.json").exists() {
         old_files::set_aside(config, &data_dir.join(COMPLETE))?;
     }
@@ -216,6 +217,8 @@ async fn load(node: &ClusterNode, files: &RedisFiles, policy: EvictionPolicy) ->
     }
     Loader::new(node, files.has_commands).load(&files.paths).await?;
     let namespaces = node.namespaces().list(Instant::now() + FIRST_START_TIMEOUT).await.map_err(failed)?;
+
+    // Eviction may have been off during the import, so store the configured policy for the new cluster.
     let changes = SettingChanges::from([(EVICTION_POLICY.to_owned(), Some(policy.name().to_owned()))]);
     node.settings()
         .change(&changes, TinyMemory::Refused, Instant::now() + FIRST_START_TIMEOUT)

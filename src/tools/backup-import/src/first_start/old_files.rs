@@ -26,6 +26,8 @@ fn existing_files(config: &Config) -> BTreeSet<PathBuf> {
 pub(super) fn set_aside(config: &Config, node_dir: &Path) -> Result<(), Failure> {
     let mut known = BTreeSet::new();
     for file in existing_files(config) {
+        // A manifest in a directory of its own is renamed with that directory, which holds the files that
+        // it lists.
         let is_manifest = file.extension().is_some_and(|extension| extension == "manifest");
         let moved = file.parent().filter(|dir| is_manifest && *dir != config.data_dir).unwrap_or(&file);
         let mut kept = moved.with_added_extension(KEPT);
