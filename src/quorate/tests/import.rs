@@ -61,7 +61,8 @@ async fn an_overlong_key_is_reported_and_the_import_continues() {
     let (cluster, mut redis) = cluster_with_small_values().await;
     let line = |len: usize| json!({ "key": "k".repeat(len), "value": 1 }).to_string();
 
-    // A key may have from 0 to 65,536 bytes.
+    // A key may have from 0 to 65,536 bytes. No setting admits a longer one, so the import skips it even
+    // without `--skip-invalid`, unlike other invalid keys.
     let lines = [0, 65_537, 65_536].map(line).join("\n");
     let result = text(&cluster, &["import", "-"], lines.as_bytes());
     assert!(result.starts_with("2 keys written, 1 skipped as invalid"), "{result}");
