@@ -3,7 +3,7 @@
 //!
 //! An invalid request is rejected as a whole. Each executed operation has its own status; if its own
 //! condition fails, the others still execute. `X-Quorate-Fence` names a lock and its fencing token. If the
-//! lock is no longer held with that token, neither list executes.
+//! lock no longer has that token, neither list executes.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};

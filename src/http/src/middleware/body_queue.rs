@@ -31,7 +31,7 @@ impl BodyQueue {
     /// no other bodies. After a timeout the body is admitted anyway, because the clients of the other
     /// bodies may have stalled.
     pub(crate) async fn admit(&self, bytes: usize, bytes_max: usize) -> AdmittedBody<'_> {
-        // A body that exceeds the limit by itself counts as the whole limit, so it fits when it is alone.
+        // A body that is larger than the limit counts as the whole limit, so it fits when it is alone.
         let bytes = bytes.min(bytes_max);
         let capacity = async {
             let head = self.head.lock().await;
