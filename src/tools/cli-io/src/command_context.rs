@@ -13,7 +13,9 @@ use crate::api_client::{ApiClient, TlsFlags};
 use crate::error::Failure;
 use crate::output::{Format, Output};
 
+/// The timeout of an ordinary request, without `--timeout`.
 const DATA_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// How long a change to the cluster may make no progress, without `--timeout`.
 const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Flags that every command accepts.
@@ -72,6 +74,7 @@ pub struct ApiSession {
     pub output: Output,
     /// The timeout for changes to the cluster.
     pub change_timeout: Duration,
+    /// Whether the user gave `--timeout`, which then limits the whole wait for a change.
     has_timeout: bool,
     consistency: ConsistencyArg,
 }
@@ -81,6 +84,7 @@ pub struct ApiSession {
 #[derive(Debug)]
 pub struct ChangeWait {
     until: Instant,
+    /// How far each sign of progress postpones `until`. `None` if the user has set a timeout.
     idle_timeout: Option<Duration>,
     last_progress: String,
 }

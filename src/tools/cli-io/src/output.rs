@@ -22,8 +22,8 @@ static MESSAGE_FORMAT: OnceLock<Format> = OnceLock::new();
 
 /// Whether [`drop_when_blocked`] has been called.
 static DROPS_WHEN_BLOCKED: AtomicBool = AtomicBool::new(false);
-/// How long a message waits for its reader after `drop_when_blocked`. It is longer than for a log line,
-/// because the message may be the only explanation of an exit.
+/// How long a message waits for its reader after `drop_when_blocked`. It is longer than a node's wait for a
+/// log line, because the message may be the only explanation of an exit.
 const BLOCKED_WAIT: Duration = Duration::from_secs(1);
 
 /// How results are written.

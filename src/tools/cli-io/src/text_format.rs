@@ -2,6 +2,7 @@
 
 pub use quorate_config::units::{format_bytes, format_usage};
 
+/// The number of spaces between two columns.
 const GAP: usize = 2;
 
 /// Returns the count and the noun, which must have a regular plural: `1 key`, `2 keys`.

@@ -1,4 +1,5 @@
-//! Converts a server's problem details to a CLI failure with a hint where one helps.
+//! Converts a server's problem details (the JSON body of an HTTP error) to a CLI failure, with a hint where
+//! one helps.
 
 use quorate_client::ProblemDetails;
 use quorate_primitives::outcome::Outcome;

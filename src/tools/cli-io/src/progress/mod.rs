@@ -18,6 +18,7 @@ use serde_json::json;
 use crate::output::{Format, stderr};
 use crate::text_format::format_bytes;
 
+/// How often the reporting thread samples the counters.
 const TICK: Duration = Duration::from_millis(100);
 /// A phase that ends sooner shows no bar.
 const BAR_DELAY: Duration = Duration::from_millis(500);
@@ -184,7 +185,7 @@ impl Drop for Progress {
     }
 }
 
-/// The destination of reports.
+/// The destination of reports. `next` is the elapsed time at which the next line is due.
 enum Sink {
     Bar { bar: ProgressBar, is_visible: bool },
     Lines { format: Format, write: Box<dyn FnMut(&str) + Send>, next: Duration },
