@@ -36,6 +36,7 @@ struct State {
     /// The unauthenticated connections in the order of their arrival, each with its arrival time and the
     /// channel that closes it.
     unauthenticated: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
+    /// The key of the next connection in `unauthenticated`.
     next_number: u64,
 }
 
@@ -104,6 +105,8 @@ impl Ticket {
         if !user.is_empty() && own > USER_CONNECTIONS_PER_FREE * free {
             return Err(TooManyConnections(own));
         }
+
+        // A connection that has been displaced meanwhile is not counted, because it is closing.
         if state.unauthenticated.remove(&self.number).is_some() {
             state.authenticated += 1;
             state.by_user.insert(self.user.get_or_init(|| user.to_owned()).clone(), own + 1);

@@ -51,7 +51,8 @@ pub const ROUND_TRIP_ADAPTED_MS_MAX: u32 = 1000;
 /// How long a node's event loop may stall before the node loses its leaderships. The requests that arrive
 /// when the stall begins still reach the next leader within the default request timeout.
 pub const STALL_MAX: Duration = Duration::from_secs(4);
-/// Maximum bytes of commands in one proposal: a value of the largest size, and the data around it.
+/// Maximum bytes of commands in one proposal, which a node passes to a leader for its log: a value of the
+/// largest size, and the data around it.
 pub const PROPOSAL_BYTES_MAX: usize = quorate_primitives::limits::VALUE_BYTES_CEILING + (1 << 20);
 
 // A proposal may share its entry with other proposals, and its message with other entries. All that must
@@ -65,6 +66,7 @@ const _: () = assert!(
         < FRAME_BYTES_MAX
 );
 
+// So must a snapshot chunk, with a margin for the message around it.
 const _: () = assert!(quorate_primitives::limits::SNAPSHOT_CHUNK_BYTES_MAX + (1 << 20) <= FRAME_BYTES_MAX);
 /// How long a client may take to authenticate before a new connection to a full port displaces it.
 pub const CLIENT_GRACE_PERIOD: Duration = Duration::from_secs(1);

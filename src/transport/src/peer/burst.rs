@@ -28,13 +28,16 @@ pub(super) async fn test_link(
     node: NodeId,
     addr: String,
 ) {
-    // The peer's status messages show whether it has been running during the test, so request them in every
-    // heartbeat interval.
+    // The peer's periodic status messages, which are also the probes, show whether it has been running
+    // during the test. So request them in every heartbeat interval.
     detector.monitor(&context);
     let mut result = send_burst(&context, node, &addr).await;
 
     let is_stalled = detector.traffic.is_either_end_stalled(&context);
     let mut routes = context.status.routes();
+
+    // A timeout is not the link's fault if an event loop was blocked, or if the small probes got no
+    // response either.
     if result == BurstResult::Failed && (is_stalled || !routes.has_fresh_probe(node)) {
         result = BurstResult::Inconclusive;
     }
@@ -68,6 +71,7 @@ async fn send_burst(context: &TransportContext, node: NodeId, addr: &str) -> Bur
 
     // A few packets go first, because the whole burst would occupy a very narrow link for many seconds.
     for bytes in [BURST_FIRST_BYTES, BURST_BYTES] {
+        // The peer's transport responds to an `Echo` with the same body, which tests the other direction.
         let echo = PeerFrame::control(FrameKind::Echo, Bytes::from(vec![0; bytes]));
         match timeout(within(BURST_TIMEOUT), exchange(&mut connection, addr, echo)).await {
             Ok(Ok(_)) => {}

@@ -1,8 +1,9 @@
 //! Drives an established peer connection: one task reads, writes and sends keepalives until the connection
 //! ends.
 //!
-//! Both ends work the same way. A [`ConnectionEnd`] supplies outgoing frames and handles incoming ones. Each
-//! end sends a keepalive when it is idle, so silence means that the peer or the network has failed.
+//! Both ends work the same way. A [`ConnectionEnd`] supplies outgoing frames and handles incoming ones.
+//! Each end sends a keepalive when it is idle, unless it sends periodic status messages anyway, so silence
+//! means that the peer or the network has failed.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -80,7 +81,8 @@ pub(super) trait ConnectionEnd: Sync {
     fn keepalive(&self);
     /// Records that this many bytes arrived.
     fn record_contact(&self, bytes: usize);
-    /// Records that a fragment with this call number arrived.
+    /// Records that a fragment of a large frame with this call number arrived, and that the frame is still
+    /// incomplete.
     fn record_fragment(&self, _call: u64) {}
     /// Handles one frame.
     fn receive(&self, frame: PeerFrame) -> Result<(), CloseReason>;
@@ -122,6 +124,7 @@ async fn drive_both(
     end: &impl ConnectionEnd,
     context: &TransportContext,
 ) -> CloseReason {
+    // Whether any bytes have arrived since the last tick of `keep_alive`.
     let contact = AtomicBool::new(true);
     // Not biased: a peer that sends without pause must not keep this end from writing.
     let ended = tokio::select! {

@@ -1,5 +1,7 @@
 //! The state that all parts of a node's transport share: node id, cluster, clock, counters and the stop
-//! signal.
+//! signal. A *lane* is one of the separate connections to a peer. The control and bulk lanes carry calls.
+//! The liveness lane carries the periodic *status messages*, which detect failures and probe the direct
+//! link. A peer without a working direct link is reached through a *relay*, a third node.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,10 +33,14 @@ pub(super) struct TransportContext {
     pub(super) tuning: Tuning,
     pub(super) counters: Counters,
     pub(super) task_monitor: TaskMonitor,
+    /// The heartbeat interval.
     pub(super) heartbeat: Duration,
+    /// Whether this node's event loop makes progress.
     pub(super) event_loop: EventLoop,
     pub(super) status: StatusExchange,
+    /// The nodes that are refused because they have run in two processes at once.
     pub(super) quarantine: Quarantine,
+    /// Coordinates the replacement of connections after a change of certificates.
     pub(super) renewals: Renewals,
     /// The runtime of the liveness thread, which drives the connections for status messages. It is set once
     /// that thread has started.
@@ -161,6 +167,7 @@ impl TransportContext {
         self.stop.send_replace(true);
     }
 
+    /// Waits until all tasks have ended. Each of them holds a receiver of the stop signal.
     pub(super) async fn ended(&self) {
         self.stop.closed().await;
     }

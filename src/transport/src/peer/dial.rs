@@ -135,6 +135,8 @@ pub(super) async fn connect(
     let mut reader = FrameReader::default();
     if let Some(relay) = hop.relay {
         let to_relay = Hello { expected: relay, ..hello };
+
+        // In a `RelayHello`, the call number names the node to which the relay must connect.
         let frame = PeerFrame {
             call: hello.expected,
             ..PeerFrame::control(FrameKind::RelayHello, to_relay.to_bytes())
@@ -169,6 +171,8 @@ async fn greet(
     };
 
     welcome.accept(hello, context.cluster())?;
+
+    // The quarantine lists the nodes that have run in two processes at once, which are refused for good.
     if context.is_same_cluster(welcome.cluster) && context.quarantine.contains(welcome.node) {
         return Err(HandshakeError::Duplicated(welcome.node).into());
     }
@@ -198,12 +202,15 @@ async fn send_call(
     hello: Hello,
     service: Service,
     body: Bytes,
+    // Set once the call may have reached the peer, so that the caller can classify a timeout.
     sent: &mut bool,
 ) -> Result<Bytes, CallError> {
     let dialled = dial(context, &FirstHop::direct(addr), FrameKind::Hello, hello).await;
     let mut dialled = dialled.map_err(|failure| failure.error)?;
 
     *sent = true;
+
+    // This future ends if the CA of the peer's certificate is removed.
     let distrusted = dialled.stream.distrusted();
     let call = PeerFrame { kind: FrameKind::Call, service, call: 1, body };
     tokio::select! {
@@ -213,7 +220,7 @@ async fn send_call(
     }
 }
 
-/// Sends one call on a connection that no link uses, and waits for its response.
+/// Sends one call on a connection that carries no other calls, and waits for its response.
 pub(super) async fn exchange(dialled: &mut Dialled, addr: &str, call: PeerFrame) -> Result<Bytes, CallError> {
     let Dialled { stream, reader, .. } = dialled;
     let lost = |error: CloseReason| CallError::Lost(format!("{addr}: {error}"));

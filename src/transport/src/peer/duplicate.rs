@@ -50,6 +50,7 @@ pub struct Occupant {
 struct ProcessIdentity {
     node: NodeId,
     cluster: u128,
+    /// A random number that distinguishes processes with the same node id.
     process: u64,
     /// Whether the node has finished starting, and therefore relays connections.
     is_serving: bool,
@@ -130,6 +131,7 @@ pub(super) async fn occupant(context: &TransportContext, addr: &str) -> Option<O
 }
 
 async fn query(context: &TransportContext, hop: &FirstHop) -> Result<ProcessIdentity, DialError> {
+    // A direct query ignores the expected node. A relay connects to it, so it is this node's own id.
     let hello = Hello { cluster: context.cluster(), ..Hello::new(Lane::Control, context.node, context.node) };
     let (mut stream, mut reader) = connect(context, hop, hello).await?;
     stream.write_all(&PeerFrame::control(FrameKind::IdentityQuery, hello.to_bytes()).to_bytes()).await?;

@@ -31,7 +31,9 @@ pub(super) struct EchoTimer {
 /// A wait for the response to one call, or to any later one.
 #[derive(Debug)]
 struct Wait {
+    /// The number of that call.
     call: u64,
+    /// Whether an echo has been sent during this wait.
     has_echo: bool,
     /// The intervals since the wait began, the echo was sent, or the delay was last explained.
     intervals: u32,
@@ -110,7 +112,9 @@ impl EchoTimer {
     }
 }
 
-/// The bytes that have arrived on the connections which carry one node's calls to another, by lane.
+/// The bytes that have arrived on the connections which carry one node's calls to another, by lane (class
+/// of traffic with its own connection): control first, then bulk. The arrays in `Traffic` have the same
+/// order.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct ArrivedBytes([u64; 2]);
 

@@ -28,9 +28,11 @@ use crate::limits::{MONITORED_FOR, STALL_MAX};
 #[derive(Debug)]
 pub(super) struct FailureDetector {
     last_contact: LastContact,
+    /// The last stall notice that was accepted; see `record_status`.
     last_stall: LastContact,
     /// The last status that reported no stall.
     last_status: LastContact,
+    /// When `monitor` last demanded the full rate.
     last_monitored: LastContact,
     silence: Mutex<Silence>,
     /// Whether anything was received in the current heartbeat interval, and since the last refused
@@ -42,6 +44,7 @@ pub(super) struct FailureDetector {
     pub(super) traffic: Traffic,
 }
 
+/// What decides whether an interval without data from the peer's event loop counts as a miss.
 #[derive(Debug, Default)]
 struct Silence {
     /// Whether a status without a stall has arrived in the current interval.
@@ -85,9 +88,10 @@ impl FailureDetector {
         }
     }
 
-    /// Records a status. A status with `is_stalled` is a stall notice: the peer runs, but its event loop is
-    /// blocked. Such notices keep the peer alive only for [`STALL_MAX`] after the last contact. Otherwise a
-    /// peer whose event loop is stuck forever would never be suspected.
+    /// Records a status, which announces silence for the next `excused` intervals. A status with
+    /// `is_stalled` is a stall notice: the peer runs, but its event loop is blocked. Such notices keep the
+    /// peer alive only for [`STALL_MAX`] after the last contact. Otherwise a peer whose event loop is stuck
+    /// forever would never be suspected.
     pub(super) fn record_status(&self, context: &TransportContext, is_stalled: bool, excused: u32) {
         let mut silence = self.silence.lock();
         silence.has_status |= !is_stalled;
@@ -101,6 +105,7 @@ impl FailureDetector {
         }
     }
 
+    /// Returns whether statuses without a stall still arrive, at the slow rate at least.
     pub(super) fn receives_statuses(&self, context: &TransportContext) -> bool {
         let silence_max = context.heartbeat * (SLOW_STATUS_HEARTBEATS + SUSPECT_HEARTBEATS);
         self.last_status.ago(context).is_some_and(|ago| ago < silence_max)
@@ -150,6 +155,9 @@ impl FailureDetector {
             let is_excused = !has_status && silence.excused > 0;
             silence.excused -= u32::from(is_excused);
             silence.waited = if response_in.is_some() && !has_data { silence.waited + 1 } else { 0 };
+
+            // A status does not suffice if the peer is suspected, or if a response is later than the round
+            // trip.
             let needs_data = health.state != PeerState::Alive || silence.waited > response_in.unwrap_or(0);
             if has_data {
                 health.record_contact(now);

@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::Service;
 
+/// The bytes of the length, the kind, the service and the call number.
 pub(super) const HEADER_BYTES: usize = LENGTH_BYTES + 1 + 1 + 8;
 const LENGTH_BYTES: usize = 4;
 
@@ -118,6 +119,7 @@ pub(super) enum FrameError {
 }
 
 impl PeerFrame {
+    /// Returns a frame of the transport itself, whose service and call number are 0.
     pub(super) fn control(kind: FrameKind, body: Bytes) -> Self {
         Self { kind, service: 0, call: 0, body }
     }

@@ -51,6 +51,7 @@ impl From<TryGetError> for HandshakeError {
 
 /// Refuses two nodes of different clusters. A node without a cluster may communicate with any other.
 pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), HandshakeError> {
+    // A deliberate bug that tests can switch on. Ordinary builds omit it.
     mutant!(AcceptLostNode => return Ok(()));
     if ours != 0 && theirs != 0 && ours != theirs {
         return Err(HandshakeError::Cluster { theirs, ours });
@@ -61,6 +62,7 @@ pub(super) fn same_cluster(ours: u128, theirs: u128) -> Result<(), HandshakeErro
 /// The first message of the dialling end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Hello {
+    /// The class of traffic that this connection will carry.
     pub(super) lane: Lane,
     pub(super) node: NodeId,
     pub(super) cluster: u128,

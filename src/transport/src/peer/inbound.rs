@@ -2,7 +2,9 @@
 //!
 //! A peer that cannot connect to this node gets connections *in reverse*: this node opens them, and then
 //! serves them as if it had accepted them. A peer may also use this node as a *relay*, which copies the
-//! bytes to and from a third node.
+//! bytes to and from a third node. Each connection belongs to one *lane*: the control and bulk lanes carry
+//! calls, and the liveness lane carries periodic status messages on a thread of its own. The *quarantine*
+//! detects and refuses nodes that run in two processes at once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -113,6 +115,8 @@ async fn serve_over(shared: &Arc<TransportShared>, handler: &Arc<dyn Handler>, h
 }
 
 pub(super) async fn accept_all(shared: Arc<TransportShared>, mut listener: PeerListener) {
+    // `permits` limits all accepted connections. `handshakes` limits those that have not sent their first
+    // frame, by closing the oldest, so that silent connections cannot lock out the peers.
     let permits = Arc::new(Semaphore::new(shared.context.tuning.inbound_max));
     let handshakes = ConnectionAdmission::new(PEER_HANDSHAKES_MAX, Duration::ZERO);
     let mut backoff = BACKOFF_MIN;
@@ -188,6 +192,7 @@ async fn serve(
             return;
         }
         ConnectionPurpose::Relay { onward, permit: _relaying } => {
+            // A relayed connection counts against the limit for relays instead.
             drop(permit);
             let ended = relay::splice(stream, onward, shared.context.heartbeat).await;
             return tracing::debug!(node = hello.node, ?ended, "a relayed connection has ended");
@@ -326,6 +331,7 @@ async fn check_hello(
             return Err(HandshakeError::Cluster { theirs: hello.cluster, ours: welcome.cluster });
         }
         FrameKind::ReverseHello => ConnectionPurpose::Reverse { announced: welcome.cluster },
+        // A `RelayHello`, whose call number names the node to connect to.
         _ => connect_onward(shared, frame.call).await?,
     };
     Ok((hello, purpose))
@@ -347,9 +353,11 @@ async fn connect_onward(shared: &TransportShared, to: NodeId) -> Result<Connecti
 struct InboundConnection {
     shared: Arc<TransportShared>,
     handler: Arc<dyn Handler>,
+    /// The frames that wait to be written, mainly responses.
     outbox: Arc<Outbox>,
     node: NodeId,
     lane: Lane,
+    /// The number of this connection. Later connections have higher numbers.
     connection: u64,
     /// The cluster id that the peer announced last.
     cluster: Mutex<u128>,
@@ -384,8 +392,12 @@ impl InboundConnection {
             detector.record_status(context, status.flags.is_stalled, status.excused);
             detector.traffic.record_status(context, status.flags.arrived, status.flags.is_stalled);
         } else if self.lane == Lane::Liveness && context.is_same_cluster(cluster) {
+            // This node does not know the member's address yet, so it sends it no periodic statuses. The
+            // response lets the member measure the link.
             self.outbox.send_status(context.status.respond_to(&status));
         }
+
+        // A pong is an empty frame which shows the peer that its calls can get a response.
         if status.flags.wants_pong {
             for outbox in self.shared.outboxes(self.node, Lane::Control) {
                 outbox.signal(FrameKind::Pong);
@@ -394,6 +406,7 @@ impl InboundConnection {
         Ok(())
     }
 
+    /// Handles the peer's notice that it has joined a cluster since its hello.
     fn joined(&self, body: &[u8]) -> Result<(), CloseReason> {
         let cluster = u128::from_le_bytes(body.try_into().map_err(|_| HandshakeError::Malformed)?);
         *self.cluster.lock() = cluster;

@@ -13,7 +13,8 @@
 //! The *route* to the peer is direct, through a relay node, or *in reverse*, which means that the peer
 //! opens the connection. When the route changes, the link keeps its connection until one over the new route
 //! is established. After a change of certificates (a *renewal*) it does the same, and also completes the
-//! calls on the old connection.
+//! calls on the old connection. The control and bulk lanes carry calls. The liveness lane carries only
+//! *statuses*, the periodic messages that detect failures and probe the direct route.
 
 mod outbound;
 
@@ -81,7 +82,9 @@ pub(super) struct Link {
     /// that link.
     probe_link: Option<Arc<Link>>,
     state: Mutex<LinkState>,
+    /// Wakes the connection's writer.
     wake: Notify,
+    /// Signals that `LinkState::offer` has been set.
     offered: Notify,
     /// Ends the open connection when it no longer carries its calls. The connection's writer cannot do
     /// that, because it may be blocked on the socket.
@@ -237,6 +240,7 @@ impl Link {
         let queued = match order {
             CallOrder::Ordered => state.queue.push(frame),
             CallOrder::Unordered => {
+                // Unordered calls are clients' requests, so a failure of the peer must be noticed quickly.
                 self.detector.monitor(&self.context);
                 state.queue.push_unordered(frame)
             }
@@ -438,6 +442,7 @@ impl Link {
         replacement
     }
 
+    /// Enters the phase `Connected`. Returns `false` if the link has been closed.
     fn connected(&self, announced: u128) -> bool {
         let mut state = self.state.lock();
         if state.phase == LinkPhase::Closed {
@@ -549,6 +554,9 @@ impl Link {
                     status.flags.is_stalled,
                 );
             }
+
+            // The peer requests proof that this process still runs, to detect a node that runs in two
+            // processes.
             FrameKind::Challenge => {
                 self.state.lock().queue.push_first(quarantine::respond(&self.context, &frame));
                 self.wake.notify_one();
@@ -586,6 +594,7 @@ struct LinkState {
     phase: LinkPhase,
     queue: SendQueue,
     pending: Pending,
+    /// The number of the latest call or echo. Numbers continue across connections.
     last_call: u64,
     /// The calls up to this number belong to earlier connections, which were replaced after a change of
     /// certificates.
@@ -595,10 +604,11 @@ struct LinkState {
     announced: u128,
     /// The latest connection that the peer has opened in reverse, until the link uses it.
     offer: Option<Dialled>,
+    /// Makes the writer close the present connection.
     must_redial: bool,
     echo: EchoTimer,
-    /// Whether a response or a pong has arrived, which proves that both directions work. A keepalive would
-    /// prove only one.
+    /// Whether a response or a pong (an empty frame that this node has requested) has arrived, which proves
+    /// that both directions work. A keepalive would prove only one.
     has_delivered: bool,
 }
 

@@ -23,8 +23,10 @@ use super::shared_state::TransportShared;
 /// The progress of this node's event loop.
 #[derive(Debug, Default)]
 pub(super) struct EventLoop {
+    /// When the event loop last ran the heartbeat task, which is due once per heartbeat interval.
     last_heartbeat: LastContact,
     last_stall: LastContact,
+    /// Wakes `send_statuses` after each such heartbeat.
     heartbeat: Notify,
 }
 
@@ -99,7 +101,9 @@ pub(super) async fn send_statuses(shared: Arc<TransportShared>, event_loop: Runt
             context.event_loop.last_stall.record(context);
         }
         for (node, status) in shared.peers.send_statuses(context, is_stalled) {
-            // The liveness lane is never relayed, so the peer's control connection may be the only one.
+            // The direct link to this peer is in doubt, so also send the status on the connections that the
+            // peer has opened. The liveness lane is never relayed through a third node, so the peer's
+            // control connection (for its calls) may be the only one.
             for lane in [Lane::Liveness, Lane::Control] {
                 for outbox in shared.outboxes(node, lane) {
                     outbox.send_status(status.clone());

@@ -13,8 +13,10 @@ use tokio::sync::mpsc;
 
 use super::{Net, SimulatedListener, SimulatedNet, SimulatedStream};
 
+/// The bytes that each direction of a connection buffers before a write waits.
 const PIPE_BYTES: usize = 64 << 10;
-/// Every peer of a large cluster may connect in the same instant.
+/// The most connections that wait to be accepted. Every peer of a large cluster may connect in the same
+/// instant.
 const BACKLOG_MAX: usize = 1024;
 
 /// The listeners of a simulated network by address. Clones are the same network.

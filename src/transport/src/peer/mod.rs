@@ -13,8 +13,8 @@
 //! data), the connections take another [`Route`]. Callers notice that only as a broken connection.
 //!
 //! Guarantees:
-//! - Calls to one node and lane are handled in the order in which they were made. A broken connection ends
-//!   that order, and changes the sender's connection number.
+//! - Calls to one node and lane are handled in the order in which they were made, except for large
+//!   unordered calls. A broken connection ends that order, and changes the sender's connection number.
 //! - Large responses and large [unordered calls](Transport::call_unordered) are sent in fragments, so they
 //!   delay other messages by at most one fragment and the contents of the socket buffers.
 //! - Every call ends within its timeout plus the measured round trip, or at most a second after its last
@@ -93,7 +93,8 @@ use crate::limits::{FRAME_BYTES_MAX, REQUEST_ROUND_TRIPS, ROUND_TRIP_ADAPTED_MS_
 pub enum Lane {
     /// Raft messages, forwarded requests and administrative RPCs.
     Control,
-    /// Snapshot chunks, pieces of frozen views and access frequencies, which must not delay requests.
+    /// Snapshot chunks, pieces of frozen views (immutable views of a group's keys) and access frequencies,
+    /// which must not delay requests.
     Bulk,
     /// Status messages, which the liveness thread sends and receives. This lane carries no calls.
     Liveness,
@@ -111,7 +112,8 @@ pub enum CallError {
     /// The call may have arrived, but the connection broke or the call timed out.
     #[error("no response: {0}")]
     Lost(String),
-    /// The peer belongs to another cluster, has another id, or speaks another protocol version.
+    /// The peer belongs to another cluster, has another id, or speaks another protocol version, or one of
+    /// the two nodes has run in two processes at once.
     #[error("refused: {0}")]
     Refused(String),
 }
@@ -143,8 +145,8 @@ pub struct TransportConfig {
     pub listen: SocketAddr,
     /// The network to use.
     pub net: Net,
-    /// The interval of status messages at their full rate, from which the timeouts of the failure detector
-    /// ([`Health`]) and of the routes derive.
+    /// The interval of status messages at their full rate; idle nodes send fewer. The timeouts of the
+    /// failure detector ([`Health`]) and of the routes derive from it.
     pub heartbeat: Duration,
 }
 

@@ -17,6 +17,7 @@ pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The round trips that a connection needs at most: for TCP, for TLS, for the relay's welcome and for the
 /// peer's.
 pub(super) const DIAL_ROUND_TRIPS: u32 = 4;
+/// The timeout of each step of the handshake at the accepting end.
 pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which each end of a connection checks for silence, and sends a keepalive.
 pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,6 +32,7 @@ pub(super) const QUIET_HEARTBEATS: u32 = 2;
 /// The number of missed heartbeats after which a peer is suspected. A sudden rise of the round trip to the
 /// largest supported one causes a shorter silence than this.
 pub(super) const SUSPECT_HEARTBEATS: u32 = 4;
+/// The number of missed heartbeats, in total, after which a suspected peer counts as down.
 pub(super) const DOWN_HEARTBEATS: u32 = 10;
 /// Returns the time without a heartbeat after which the event loop counts as stalled.
 pub(super) fn stall_threshold(heartbeat: Duration) -> Duration {
@@ -95,6 +97,7 @@ pub(super) const ROUND_TRIP_JITTER_MS: u32 = 20;
 /// Connections are replaced one at a time after a change of certificates. This is how many heartbeat
 /// intervals one of them may delay the next, in addition to the round trips that it needs.
 pub(super) const RENEWAL_HEARTBEATS: u32 = 2;
+/// The largest frame that is accepted during a handshake.
 pub(super) const HELLO_BYTES_MAX: usize = 512;
 /// The size at which a batch of frames for one write is full.
 pub(super) const WRITE_BATCH_BYTES: usize = 1 << 20;
@@ -105,6 +108,7 @@ pub(super) const COPY_BYTES_MAX: usize = 16 << 10;
 pub(super) const FRAGMENT_BYTES: usize = 256 << 10;
 /// A call does not time out within this time after one of its fragments was sent or received.
 pub(super) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The size of a connection's read buffer. It grows temporarily for a larger frame.
 pub(super) const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// The transport's timeouts and inbound connection limit, which tests can lower.

@@ -2,7 +2,10 @@
 //! for control traffic, bulk data and status messages).
 //!
 //! Two methods run once per heartbeat interval. `count_silence` advances the failure detectors.
-//! `send_statuses` applies the routes that the route table has chosen, and sends the status messages.
+//! `send_statuses` applies the routes that the route table has chosen, and sends the status messages. These
+//! periodic messages show that a node is alive, and probe the direct link. Idle nodes send few, and at the
+//! *full rate* one is sent in every interval. A route is direct, through a relay node, or in reverse, which
+//! means that the peer opens the connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,12 +57,15 @@ impl Peer {
         [&self.control, &self.bulk, &self.liveness]
     }
 
+    /// Sets where the connections for calls come from. The liveness lane stays direct, because it probes
+    /// the direct link.
     fn set_source(&self, source: &Source) {
         self.control.set_source(source);
         self.bulk.set_source(source);
     }
 
-    /// Reopens the connections that no longer carry their calls, and reports that to the route table.
+    /// Reopens the connections that no longer carry their calls, and reports that to the route table. A
+    /// link finds that out with an *echo*, a call to which the peer's transport responds at once.
     fn check_echoes(&self, context: &TransportContext, node: NodeId) {
         let is_excused = self.detector.traffic.is_either_end_stalled(context)
             || !context.status.routes().expects_echoes(node);
@@ -176,6 +182,9 @@ impl Peers {
         }
 
         context.status.tick();
+
+        // A *narrow* link passes probes, but not data. While one is in use, the layers above are woken
+        // periodically to reconsider it.
         if context.status.routes().is_narrow_link_notice_due() {
             context.health_changed();
         }
@@ -183,8 +192,13 @@ impl Peers {
         let mut copies = Vec::new();
         for (&node, peer) in peers.iter() {
             let mut routes = context.status.routes();
+
+            // A *burst* of full packets tests whether the direct link is narrow.
             let starts_burst = routes.start_burst_if_due(node);
             let route = routes.link(node).route;
+
+            // The direct link is doubtful if it is not in use, broken, narrow or slow. Statuses are then
+            // also sent on the control lane, which may take another route.
             let is_doubtful = routes.is_doubtful(node);
             let wants_full_rate = routes.wants_full_rate(node) || peer.detector.wants_full_rate(context);
             drop(routes);
@@ -206,6 +220,7 @@ impl Peers {
                 peer.control.connect();
             }
 
+            // A pong is an empty frame by which the peer shows that calls can get a response.
             let wants_pong = is_doubtful || peer.detector.wants_pong();
             let flags = StatusFlags {
                 is_stalled,

@@ -1,4 +1,5 @@
-//! The pending calls of one link, and the delivery of their results.
+//! The pending calls of one link (the outbound connection of one class of traffic to one peer), and the
+//! delivery of their results.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,6 +14,7 @@ use super::frame::{FrameKind, PeerFrame};
 /// The result of a call.
 pub(super) type CallResult = Result<Bytes, CallError>;
 
+/// Converts a `Response` or a `Dropped` frame, by which the peer says why no response will come.
 pub(super) fn result_of(frame: PeerFrame) -> CallResult {
     match frame.kind {
         FrameKind::Dropped => Err(CallError::Lost(String::from_utf8_lossy(&frame.body).into_owned())),
@@ -25,7 +27,8 @@ struct PendingCall {
     result_tx: oneshot::Sender<CallResult>,
     /// Whether the frame was handed to the socket. From then on the call may have arrived.
     sent: bool,
-    /// When a fragment of the call or its response was last sent or received.
+    /// When a fragment of a large call or response was last sent or received. Such progress extends the
+    /// call's timeout.
     last_fragment: Option<Instant>,
 }
 

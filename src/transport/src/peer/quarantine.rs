@@ -41,6 +41,7 @@ pub(super) struct Quarantine {
 pub(super) struct ChallengeResponse {
     /// The number of the newest connection that the challenger had accepted when it sent the challenge.
     challenge: u64,
+    /// A random number that distinguishes processes with the same node id.
     process: u64,
     address: String,
 }
@@ -123,6 +124,9 @@ pub(super) fn record_response(
 
     for (&other_connection, other) in inbound.iter().filter(|(_, other)| other.node == node) {
         let Some(other) = &other.response else { continue };
+
+        // Connections are numbered in the order of their acceptance. So this holds if each challenge was
+        // sent after the other connection had been accepted.
         let ran_at_once = response.challenge >= other_connection && other.challenge >= connection;
         if ran_at_once && other.process != response.process {
             let mut addresses = [other.address.clone(), response.address.clone()];

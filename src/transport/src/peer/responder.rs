@@ -78,9 +78,12 @@ struct OutboxState {
     closed: Option<Closed>,
 }
 
+/// Why an outbox is closed.
 #[derive(Debug, Clone, Copy)]
 enum Closed {
+    /// The queue has overflowed.
     Full,
+    /// This node has closed the connection.
     Here,
 }
 
@@ -125,6 +128,7 @@ impl Outbox {
         self.wake.notify_one();
     }
 
+    /// Queues an empty frame as a sign of life, unless other frames are queued.
     pub(super) fn signal(&self, kind: FrameKind) {
         self.state.lock().queue.signal(kind, &self.wake);
     }

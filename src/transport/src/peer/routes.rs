@@ -82,6 +82,7 @@ enum NextBurst {
 }
 
 impl PeerLink {
+    /// Returns whether the direct link is not in use, broken, narrow or slow.
     fn is_impaired(&self) -> bool {
         self.route != Route::Direct || self.direct_ms.is_none_or(|ms| ms > ROUND_TRIP_SLOW_MS)
     }
@@ -102,6 +103,7 @@ pub(super) struct RouteTable {
     sought: BTreeSet<NodeId>,
 }
 
+/// What this node knows about one peer and the ways to reach it.
 #[derive(Debug, Default)]
 struct PeerPath {
     link: PeerLink,
@@ -359,6 +361,7 @@ impl RouteTable {
     /// Records that the route in use has delivered a response in this interval.
     pub(super) fn record_delivery(&mut self, peer: NodeId) {
         if let Some(path) = self.peers.get_mut(&peer) {
+            // One more, because `tick` subtracts one at the end of this interval.
             path.delivers_for = PROBES_MISSED_MAX + 1;
         }
     }
@@ -446,6 +449,8 @@ impl RouteTable {
         }
     }
 
+    /// Chooses the route to a doubtful peer. `reroute_after` is the number of consecutive intervals for
+    /// which another route must be preferable before it is used, or `None` if the current route stays.
     fn choose_route(&mut self, peer: NodeId) {
         let current = self.link(peer).route;
         let preferred = self.preferred_route(peer);
@@ -499,6 +504,7 @@ impl RouteTable {
 
     /// Returns the direct route, unless another one works and is far faster.
     fn preferred_route(&self, peer: NodeId) -> Route {
+        // A deliberate bug that tests can switch on. Ordinary builds omit it.
         if mutant!(NeverReroute) {
             return Route::Direct;
         }
@@ -538,6 +544,7 @@ impl RouteTable {
         }
     }
 
+    /// Returns the link from `from` to `to`, according to a recent report of `from`.
     fn reported(&self, from: NodeId, to: NodeId) -> Option<PeerLink> {
         self.peers.get(&from)?.recent_report()?.get(&to).copied()
     }

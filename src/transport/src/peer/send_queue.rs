@@ -17,8 +17,10 @@ pub(super) struct Full;
 /// The queue of outgoing frames, in the order in which they will be written.
 #[derive(Debug, Default)]
 pub(super) struct SendQueue {
+    /// The latest periodic status message. It is written first, and does not count against the limits.
     status: Option<PeerFrame>,
     frames: VecDeque<PeerFrame>,
+    /// The encoded size of `frames`.
     bytes: usize,
     messages_max: usize,
     bytes_max: usize,

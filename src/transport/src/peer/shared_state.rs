@@ -27,8 +27,12 @@ pub(super) struct TransportShared {
     pub(super) peers: Peers,
     /// The accepted connections by number.
     pub(super) inbound: Mutex<BTreeMap<u64, AcceptedPeer>>,
+    /// The number of the newest accepted connection. Numbers start at 1, and calls to this node itself use
+    /// 0.
     pub(super) last_connection: AtomicU64,
+    /// Limits the connections that this node relays between two of its peers.
     pub(super) relay_permits: Arc<Semaphore>,
+    /// The listener, until the accept loop takes it or it is closed.
     pub(super) listener: Mutex<Option<PeerListener>>,
     pub(super) handler: Mutex<Option<Arc<dyn Handler>>>,
     /// Whether the handler has been set.
@@ -38,11 +42,14 @@ pub(super) struct TransportShared {
 /// The other end of an accepted connection.
 pub(super) struct AcceptedPeer {
     pub(super) node: NodeId,
+    /// The class of traffic that the connection carries.
     pub(super) lane: Lane,
+    /// The frames that wait to be written to the peer.
     pub(super) outbox: Arc<Outbox>,
     /// The cluster id that the peer announced last.
     pub(super) cluster: u128,
-    /// The peer's response to the newest challenge that it has responded to.
+    /// The peer's response to the newest challenge that it has responded to. A challenge requests proof
+    /// that a process still runs, to detect a node that runs in two processes at once.
     pub(super) response: Option<ChallengeResponse>,
 }
 

@@ -12,7 +12,7 @@ use super::Lane;
 /// The counters of a transport since it was bound, and its present state.
 #[derive(Debug, Clone)]
 pub struct TransportStats {
-    /// Frames received, except status messages, keepalives and handshakes.
+    /// Frames received, except keepalives, handshakes, status messages and the pongs that those request.
     pub frames_in: u64,
     /// Frames handed to a socket, including status messages and keepalives.
     pub frames_out: u64,

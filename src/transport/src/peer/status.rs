@@ -95,6 +95,7 @@ pub(super) struct StatusExchange {
 
 #[derive(Debug, Default)]
 struct ExchangeState {
+    /// The number of heartbeat intervals that have ended. It schedules the statuses at the slow rate.
     intervals: u32,
     versions: Versions,
     links: LinkReport,
@@ -102,15 +103,21 @@ struct ExchangeState {
     peers: BTreeMap<NodeId, PeerExchange>,
 }
 
+/// The state of the exchange with one peer.
 #[derive(Debug, Clone, Copy, Default)]
 struct PeerExchange {
+    /// The timestamp of the peer's newest status.
     newest: Timestamp,
+    /// The peer's timestamp that the next status echoes, and when it arrived.
     to_echo: Option<(Timestamp, Instant)>,
+    /// This node's timestamp that the peer has echoed last.
     echoed: Timestamp,
     /// The earliest time at which the peer can have sent its last echo.
     echo_sent_at: Option<Instant>,
     wants_full_rate: bool,
+    /// The versions of the peer's links and report that this node has.
     received: Versions,
+    /// The versions of this node's links and report that the peer has.
     acknowledged: Versions,
     /// Set if the last status to this peer announced the slow rate. It has the versions of this node's links
     /// and report at that time, because a change of either must be sent without waiting.

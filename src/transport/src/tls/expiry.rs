@@ -14,7 +14,9 @@ const ISSUERS_MAX: usize = 7;
 /// A certificate that may be part of a chain.
 struct Candidate<'a> {
     parsed: X509Certificate<'a>,
+    /// Whether this node sends it in handshakes.
     is_presented: bool,
+    /// Whether it is in a CA file.
     is_trusted: bool,
 }
 

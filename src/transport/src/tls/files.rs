@@ -13,7 +13,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::TlsError;
 use crate::limits::TLS_FILE_BYTES_MAX;
 
-/// The content of an identity's files at the time they were read.
+/// The content of a certificate's files (certificate, private key and optional CAs) at the time they were
+/// read.
 #[derive(PartialEq, Eq)]
 pub(super) struct Contents {
     cert: Vec<u8>,

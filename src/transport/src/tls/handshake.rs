@@ -1,4 +1,5 @@
-//! TLS handshakes, inbound and outbound, with timeouts, plaintext detection and metrics.
+//! TLS handshakes, inbound and outbound, with metrics. Inbound handshakes have a timeout and detect
+//! plaintext clients. The caller limits the time of an outbound one.
 
 use std::io;
 use std::time::Duration;

@@ -1,9 +1,11 @@
-//! One connection of a link, and its replacement (*renewal*) after a change of certificates.
+//! One connection of a link, and its replacement (*renewal*) after a change of certificates. A link holds
+//! the send queue and the pending calls for one lane (class of traffic) to one peer, and outlives its
+//! connections.
 //!
-//! The old connection still works then, so no call needs to fail. Once the new one is open, the old one is
-//! *retired*: it sends what was queued, followed by an *echo* (a call to which the peer's transport
-//! responds at once), and stays open until its calls have ended. The new one starts to send when the echo
-//! has returned, so the peer handles all calls in order.
+//! After such a change the old connection still works, so no call needs to fail. Once the new one is open,
+//! the old one is *retired*: it sends what was queued, followed by an *echo* (a call to which the peer's
+//! transport responds at once), and stays open until its calls have ended. The new one starts to send when
+//! the echo has returned, so the peer handles all calls in order.
 
 use std::future::pending;
 use std::ops::RangeInclusive;
@@ -37,6 +39,7 @@ pub(super) struct OutboundConnection {
 
 /// The remaining work of a retired connection.
 struct Retired {
+    /// The numbers of the calls that it must complete, including the final echo.
     calls: RangeInclusive<u64>,
     queue: Mutex<SendQueue>,
     wake: Notify,
@@ -183,6 +186,8 @@ impl ConnectionEnd for OutboundConnection {
         let retired = self.retired.get();
         match (frame.kind, retired) {
             (FrameKind::Reopen, _) => self.reopen.notify_one(),
+            // A challenge requests proof that this process runs. The peer matches the response to the
+            // connection, so it must not go through the link's queue.
             (FrameKind::Challenge, Some(retired)) => {
                 retired.queue.lock().push_first(quarantine::respond(&self.link.context, &frame));
             }
