@@ -1,4 +1,6 @@
-//! Which namespaces an RDB export or a mirror copies, and into which databases of the Redis.
+//! Which namespaces an RDB export or a mirror (a process that keeps copying changes) copies, and into which
+//! databases of the destination Redis. A namespace is a Redis database with its own settings. Those with an
+//! id below `NUMBERED_NAMESPACES` are the *numbered databases*, whose id is their Redis number.
 
 use quorate_backup_import::IMPORTS;
 use quorate_node::{MIRROR_CURSORS, MIRROR_STAMPS};
@@ -48,6 +50,7 @@ impl DatabaseSelection {
 
 /// Returns a warning if a namespace with an application's keys is missing from a copy of all databases.
 pub(crate) fn left_out_warning(selection: DatabaseSelection, id: NamespaceId, name: &str) -> Option<String> {
+    // Imports and mirrors keep their own records in these namespaces.
     let is_internal = name == IMPORTS || name == MIRROR_CURSORS || name.ends_with(MIRROR_STAMPS);
     (selection == DatabaseSelection::Numbered && id >= NUMBERED_NAMESPACES && !is_internal).then(|| {
         format!(

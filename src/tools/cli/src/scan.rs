@@ -31,6 +31,7 @@ struct PrintedPage {
 #[derive(Debug, Deserialize)]
 struct PrintedRow {
     key: Option<String>,
+    /// The key in base64, in place of `key` if it is not UTF-8.
     key_b64: Option<String>,
 }
 
@@ -85,6 +86,7 @@ fn lines(rows: Vec<PrintedRow>, format: Format) -> Result<Vec<u8>, Failure> {
     Ok(lines)
 }
 
+/// Returns whether a key has control characters, or could be mistaken for a quoted or a base64 key.
 fn needs_quotes(key: &str) -> bool {
     key.starts_with('"') || key.starts_with(BASE64_PREFIX) || key.chars().any(char::is_control)
 }

@@ -41,6 +41,7 @@ fn render(entries: &[SlowLogEntry], now_ms: u64) -> String {
     }
     let mut table = Table::new(&["AGE", "NODE", "DURATION", "CLIENT", "COMMAND", "DB", "KEY"]);
     for entry in entries {
+        // Redis names a subcommand as in `config|get`.
         let mut command = entry.operation.replace('|', " ");
         if let Some(script) = &entry.script {
             command = format!("{command} {script}");

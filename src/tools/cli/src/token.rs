@@ -1,4 +1,5 @@
-//! `quorate token`: creates, lists and deletes access tokens.
+//! `quorate token`: creates, lists and deletes access tokens. Each token belongs to a user of its own, so
+//! the list and the deletion also cover the other users.
 
 use std::time::Duration;
 
@@ -113,6 +114,7 @@ fn table(tokens: &[TokenView], now_ms: u64) -> String {
             .map_or_else(|| "never".to_owned(), |expires_ms| format_remaining(expires_ms, now_ms));
         let first = [token.id.clone(), token.name.clone(), expires];
         for (index, rule) in token.allow.iter().enumerate() {
+            // A space, because the table would show an empty cell as `-`.
             let same = || " ".to_owned();
             let cells = first.iter().map(|cell| if index == 0 { cell.clone() } else { same() });
             table.row(cells.chain([rule.clone()]).collect());

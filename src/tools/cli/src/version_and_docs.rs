@@ -19,7 +19,8 @@ pub(crate) const LONG_VERSION: &str = env!("QUORATE_BUILD_VERSION");
 /// The build profile: `debug`, `release` or `dist`.
 const BUILD_PROFILE: &str = env!("QUORATE_BUILD_PROFILE");
 
-/// The optional features, and whether this binary has them.
+/// The optional features, and whether this binary has them. `mutants` compiles in deliberate bugs that
+/// tests can switch on.
 const FEATURES: [(&str, bool); 4] = [
     ("kafka", cfg!(feature = "kafka")),
     ("mutants", cfg!(feature = "mutants")),

@@ -36,6 +36,7 @@ pub(crate) async fn run(mut session: ApiSession, args: WatchArgs) -> Result<(), 
 
 fn print(session: &mut ApiSession, name: &str, mut data: Value) -> Result<(), Failure> {
     match (name, session.output.format) {
+        // This event only confirms that no change is missing.
         ("progress", _) => {}
         (name, Format::Json) => {
             data["event"] = name.into();

@@ -94,6 +94,9 @@ pub(crate) fn run(args: &RepairArgs, mut output: Output) -> Result<(), Failure> 
     Ok(())
 }
 
+/// Lets a copied data directory start. A directory is marked as a copy when its node finds the *original*,
+/// another process with the same id, running. A node whose two processes have both taken part in the
+/// cluster (a *duplication*) may never start again, so this refuses it.
 async fn replace_original(args: &RepairArgs, mut output: Output) -> Result<(), Failure> {
     let node = OfflineNode::open(&args.data_dir).await.map_err(failed)?;
     if let Some(duplication) = node.duplication() {

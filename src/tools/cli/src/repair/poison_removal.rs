@@ -1,4 +1,6 @@
-//! Finds and removes a command or a key that stops every replica. The procedure is in
+//! Finds and removes a command or a key that stops every replica, because each replica crashes or hangs on
+//! the same data. These actions of `quorate repair` work on the data directory of one stopped node, so the
+//! operator repeats a removal on every node with a replica. The procedure is in
 //! `docs/operations/runbook.md`.
 
 use quorate_cli_io::error::Failure;
@@ -35,6 +37,8 @@ pub(super) async fn replay(args: &RepairArgs, group: GroupId, mut output: Output
     Ok(output.result(&text, &json!({ "group": group, "last_index": last_index }))?)
 }
 
+/// Records durably that this node never applies the command at `address`, which names a log entry and a
+/// position among the commands in that entry.
 pub(super) async fn skip_command(
     args: &RepairArgs,
     address: CommandAddress,

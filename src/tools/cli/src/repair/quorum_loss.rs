@@ -1,4 +1,7 @@
-//! Recovers the groups that have lost their quorum. The procedure is in `docs/operations/runbook.md`.
+//! Recovers the groups that have lost their quorum, offline and in two steps. First `report` describes the
+//! replicas of each surviving node in a file. Then `recover` runs on each survivor: it computes a plan from
+//! all the reports, shows what may be lost, and applies the plan to that node. The plan has a new cluster
+//! id, so the survivors refuse the lost nodes. The procedure is in `docs/operations/runbook.md`.
 
 use std::fs;
 use std::path::Path;
@@ -74,6 +77,8 @@ fn render(plan: &RecoveryPlan, now_ms: u64) -> String {
         &plan.recovered_groups
     {
         let age = written_ms.map(|at_ms| format!(", written {} s ago", now_ms.saturating_sub(at_ms) / 1000));
+
+        // Group 0 is the meta group, which stores the cluster's metadata and no user keys.
         let contents = if *group == 0 { "changes to users, namespaces and settings" } else { "writes" };
         lines.push(match last_index {
             Some(index) => format!(
@@ -115,6 +120,8 @@ fn render_slots(spans: &[SlotSpan]) -> String {
     ranges.join(",")
 }
 
+/// Describes a transaction *in doubt*, which has a participating group that has lost the end of its log.
+/// `missing_in` lists the recovered participants that have no trace of it.
 fn render_txn(TxnInDoubt { id, commits, missing_in, keys }: &TxnInDoubt) -> String {
     let outcome = match (commits, missing_in.is_empty()) {
         (true, true) => "commits".to_owned(),

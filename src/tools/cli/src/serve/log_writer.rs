@@ -1,4 +1,4 @@
-//! A non-blocking log writer for stderr.
+//! A log writer for stderr that waits at most `NODE_OUTPUT_WAIT` for its reader.
 //!
 //! A write blocks if the pipe is not being read or the terminal is stopped, and would soon block every thread
 //! of the node. Lines that cannot be written are therefore dropped and counted, and the count is written

@@ -1,4 +1,4 @@
-//! `quorate serve`: runs one node in this process, until a signal stops it.
+//! `quorate serve`: runs one node in this process, until SIGTERM or SIGINT stops it.
 //!
 //! `quorate_embed::server` assembles and stops the node. This module adds what belongs to a process: signals,
 //! logging, the allocator, the limit of open files and the service manager.
@@ -55,16 +55,24 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 
 /// Runs a node with the settings from these sources.
 pub(crate) fn run_with(sources: &Sources) -> Result<(), Failure> {
+    // From now on, output that is not read is dropped, so that it cannot keep the node from reacting to
+    // signals.
     output::drop_when_blocked();
 
+    // The settings can also come from the configuration of a Redis.
     let redis = sources.redis()?;
     let set_aside = sources.set_aside_removed_node(&redis)?;
     let (mut settings, mut sources) = sources.settings(&redis)?;
+
+    // Lower the settings that do not fit this machine. The result is a list of warnings.
     let lowered = host::fit(&mut settings.node, &mut sources).map_err(crate::config::invalid_config)?;
     settings.node.sources = sources;
     let security = crate::config::security(&settings)?;
 
     process_setup::apply_memory_plan(&settings.node.memory_plan(), settings.threads);
+
+    // Keep sled from running the program `sync`, which would wait for all disks and delay the log's syncs.
+    // This has an effect only while the process has no other thread.
     quorate_alloc::clear_search_path();
     logging::log_panics();
     count_panics();
@@ -162,6 +170,7 @@ fn hooks() -> anyhow::Result<Hooks> {
     Ok(Hooks { dump_writer: Some(crate::export::write_dump), reload_requests: Some(hangups.boxed()) })
 }
 
+/// Imports the data files of a Redis, if there are any to import, and then opens the node.
 async fn import_and_open(server: &Server, config: Config) -> anyhow::Result<ClusterNode> {
     import_redis_files(&config).await.map_err(|failure| match &failure.hint {
         Some(hint) => anyhow!("{}; {hint}", failure.message()),

@@ -40,7 +40,8 @@ pub(crate) async fn run(mut session: ApiSession, args: StatusArgs) -> Result<(),
 /// health check passes during a rolling restart.
 ///
 /// # Errors
-/// Fails with exit code 5 if any slot is not served, or if replicas have diverged.
+/// Fails with exit code 5 if any slot is not served, or if replicas have *diverged*: a replica has
+/// committed entries that its group has lost, or a consistency check has found replicas that differ.
 fn check_health(cluster: &ClusterView) -> Result<Option<String>, Failure> {
     let reasons = cluster.health.reasons.join("; ");
     let has_diverged = cluster.nodes.iter().any(|node| !node.diverged.is_empty())
@@ -121,6 +122,7 @@ pub(crate) fn nodes(nodes: &[NodeView]) -> String {
     table.render()
 }
 
+/// Renders a value, or returns an empty cell, which the table shows as `-`, if it is unknown.
 pub(crate) fn or_unknown<T>(value: Option<T>, render: impl FnOnce(T) -> String) -> String {
     value.map(render).unwrap_or_default()
 }
@@ -130,6 +132,7 @@ fn state(node: &NodeView) -> String {
     match (&node.disk_full, node.repairing.as_slice()) {
         _ if !node.diverged.is_empty() => "diverged".into(),
         (Some(_), _) => "disk full".into(),
+        // `Drained` says that the node must host no replicas. They may not all have moved away yet.
         (None, []) if node.state == NodeState::Drained && node.replicas > Some(0) => "draining".into(),
         (None, []) => suspect_state(node).unwrap_or(node.state.name()).into(),
         (None, _) => "repairing".into(),
@@ -158,6 +161,7 @@ pub(crate) fn summary(group: &GroupSummary) -> Vec<String> {
         or_unknown(group.term, |term| term.to_string()),
         ids(&group.voters),
         ids(&group.learners),
+        // Group 0 is the meta group, which stores the cluster's metadata and owns no slots.
         if group.id == 0 { "meta".into() } else { group.slots.to_string() },
     ]
 }

@@ -12,7 +12,9 @@ use quorate_transport::tls::ca::{CertificateAuthority, Issued};
 use super::failed;
 
 const CA_FILE_STEM: &str = "ca";
+/// The file mode of a certificate.
 const PUBLIC: u32 = 0o644;
+/// The file mode of a private key.
 const SECRET: u32 = 0o600;
 
 /// A directory of certificates.

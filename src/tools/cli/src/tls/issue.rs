@@ -114,6 +114,8 @@ pub(super) fn renew(args: &RenewArgs) -> Result<Report, Failure> {
                  first"
             )));
         }
+
+        // Only a node's certificate allows server authentication, which `serves` reports.
         let purpose = if old.serves { CertificatePurpose::Node } else { CertificatePurpose::Client };
         let subject = old.subject.strip_prefix("CN=").unwrap_or(name);
         let renewed = ca.renew(&read(&dir.key(name))?, subject, &old.names, purpose, validity);

@@ -16,7 +16,9 @@ use quorate_cli_io::output::Output;
 use quorate_runtime::clock::wall_ms;
 use quorate_transport::tls::ca::Validity;
 
+/// The default validity of a node's or a client's certificate.
 const DAYS: u32 = 365;
+/// The validity of a new CA, which is also the longest that `--days` accepts.
 const CA_DAYS: u32 = 3650;
 /// How far the start of a certificate's validity is backdated, in seconds, to tolerate clock skew.
 const BACKDATED_S: u64 = 3600;
@@ -94,6 +96,7 @@ pub(crate) fn run(command: &TlsCommand, mut output: Output) -> Result<(), Failur
     Ok(output.result(&report.text, &report.json)?)
 }
 
+/// Creates the CA and the certificates for the local cluster of `quorate demo`.
 pub(crate) fn for_demo(dir: &Path, nodes: usize) -> Result<(), Failure> {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
     issue::init(&InitArgs { dir: dir.to_owned(), nodes, hosts: Vec::new(), days: DAYS }).map(drop)
@@ -105,6 +108,7 @@ fn for_days(days: u32) -> Validity {
     Validity { not_before_s: now_s.saturating_sub(BACKDATED_S), not_after_s }
 }
 
+/// Returns the host names and addresses for which the certificate of the node `name` is valid.
 fn hosts(name: &str, given: &[String]) -> Vec<String> {
     let own = [name, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let mut all: Vec<String> = own.into_iter().chain(given.iter().cloned()).collect();
