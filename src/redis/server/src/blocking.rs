@@ -10,7 +10,8 @@
 //! others queue on this node until an active one finishes.
 //!
 //! `WAIT`, `SHUTDOWN` and the commands that [wait for a lock or a fill lease](crate::waiting) block in the
-//! same way, but wait for [other events](Awaited).
+//! same way, but wait for [other events](Awaited). A fill lease is one client's exclusive right to fetch a
+//! missing key from the origin database.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,7 +128,9 @@ pub(crate) struct BlockedCommand {
     ticket: Option<Box<QueueTicket>>,
     /// Whether the command is `XREADGROUP`.
     is_consumer: bool,
+    /// When the first attempt started.
     blocked_at: Instant,
+    /// When the latest attempt started.
     attempted_at: Instant,
     deadline: Option<Instant>,
     /// If set, the next attempt is the last, and sends this reply if it finds no data.
@@ -192,6 +195,7 @@ fn stays_blocked_on_wrong_type(spec: &Spec) -> bool {
 }
 
 impl BlockedCommand {
+    /// Creates the state of a command that waits for something other than elements.
     pub(crate) fn without_keys(awaited: Awaited, deadline: Option<Instant>) -> Self {
         let now = Instant::now();
         Self {
@@ -233,12 +237,16 @@ impl BlockedCommand {
         }
     }
 
+    /// Waits until another attempt is worthwhile. If the deadline passes or the wait fails, that attempt is
+    /// the last.
     pub(crate) async fn wait(&mut self, node: &ClusterNode, queues: &Arc<BlockedQueues>) {
         if let Some(id) = self.queue.take() {
             self.ticket = Some(Box::new(queues.join(id)));
         }
 
         let deadline = self.deadline;
+
+        // This limits the reads of the lock or the fill lease, but not the wait itself.
         let read_deadline = || deadline.unwrap_or_else(Instant::now) + node.request_timeout();
         let woken = async {
             match &mut self.awaited {

@@ -20,7 +20,8 @@ use quorate_state::rdb::RdbValue;
 
 use crate::limits::RESP_INLINE_DUMP_BYTES_MAX;
 
-/// How a planned command is executed.
+/// How a planned command is executed. Planning translates its arguments into reads and state machine
+/// commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExecutionMode {
     /// The command is batched with its neighbours, in a run or in the transaction of a `MULTI` block.
@@ -43,6 +44,8 @@ pub(crate) enum ExecutionMode {
 /// unplanned, and is planned on the worker thread.
 #[inline]
 pub(crate) fn is_slow_to_plan(spec: &Spec, arguments: &[Bytes]) -> bool {
+    // A payload of `RESTORE` is large if it is long, or if it decompresses to a large value. The latter is
+    // only examined if the greatest possible expansion, `IMPORT_EXPANSION_MAX`, could exceed the limit.
     let is_large = |argument: &Bytes| {
         argument.len() > RESP_INLINE_DUMP_BYTES_MAX
             || argument.len() * IMPORT_EXPANSION_MAX > RESP_INLINE_DUMP_BYTES_MAX
@@ -65,8 +68,11 @@ pub(crate) fn classify(
 
     match plan {
         Plan::Immediate(_) => ExecutionMode::Shared,
+        // `XREAD` is the only such plan that may block.
         Plan::Read { .. } if spec.keys == KeyPositions::STREAMS => ExecutionMode::Blocking,
         Plan::Read { reads, .. } => {
+            // Encoding a large value (`DUMP`) would stall the event loop. A value without a replica on this
+            // node has an unknown size, so it counts as large.
             let is_slow = |(key, part): &(Key, _)| {
                 is_remote(key) || node.estimate_read_bytes(key, part) > RESP_INLINE_DUMP_BYTES_MAX
             };
@@ -103,6 +109,8 @@ pub(crate) fn classify(
     }
 }
 
+/// Returns whether a command cannot simply be merged into the transaction of a `MULTI` block: it has
+/// conditions that guard a whole transaction, or it cannot be nested at all.
 fn has_conditions(command: &Command) -> bool {
     match command {
         Command::Txn(txn) => !txn.watched.is_empty(),

@@ -2,8 +2,9 @@
 //! that its [`rules`] do not allow.
 //!
 //! The user is revalidated before each batch of commands. If it was deleted or has expired, the connection
-//! closes. A `Guard` then checks each command twice: by its arguments before it is planned, and by the keys
-//! in its plan. Error texts are those of Redis 7.0.
+//! closes. Unless the user is unrestricted, a `Guard` then checks each command twice: by its arguments, and
+//! by the keys in its plan (the reads and writes into which it is translated). Error texts are those of
+//! Redis 7.0.
 
 pub(crate) mod rules;
 
@@ -70,6 +71,8 @@ pub(crate) fn current(
     };
     match authenticator.recheck(&caller, || now(wall_ms)) {
         Ok(()) => Ok(caller),
+        // No quorum has recently confirmed this node's list of users. The user may still be valid, so the
+        // connection stays open.
         Err(Denied::Unconfirmed) => Err(Denied::Unconfirmed),
         Err(_) => Err(end(session)),
     }
@@ -91,6 +94,8 @@ fn sign_in_anonymously(
     if session.is_protected {
         return Err(Denied::Forbidden(PROTECTED.into()));
     }
+
+    // The ticket is the connection's place within the connection limits, which are also counted per user.
     if let Some(ticket) = &session.ticket {
         // The result can be ignored, because the user `default` has no connection limit of its own.
         let _ = ticket.authenticate(&caller.connection_share());
@@ -160,6 +165,7 @@ impl Guard<'_> {
         let caller = match self.caller {
             Ok(caller) => caller,
             Err(Denied::Forbidden(reason)) => return Err(Value::Error(format!("DENIED {reason}"))),
+            // Commands with the flag `no_auth`, such as `AUTH`, need no user.
             Err(_) if call.is_some_and(|call| call.command.flags.contains(&"no_auth")) => return Ok(()),
             Err(denied) => {
                 self.authenticator.count(GuardedProtocol::Resp, Some(denied));

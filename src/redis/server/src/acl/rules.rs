@@ -1,5 +1,7 @@
 //! Checks a Redis command against the ACL rules of a user. The functions only decide; `Guard` in the parent
-//! module records refusals and builds the error replies.
+//! module records refusals and builds the error replies. It skips these checks for a user without any
+//! restriction. A *namespace* is a Redis database, and a command's *plan* is the reads and writes into
+//! which it is translated.
 //!
 //! A user has one or more *selectors* (sets of rules), and a check succeeds if a single selector allows
 //! everything. [`check_arguments`] decides as Redis does, from the command's categories and key
@@ -65,6 +67,8 @@ pub(crate) fn check_arguments(user: &User, call: Invocation<'_>) -> Result<(), R
     if call.command.flags.contains(&"no_auth") {
         return Ok(());
     }
+
+    // `namespaces` is `Some` if the user is limited to certain databases.
     if call.has(Property::AllDatabases) && user.namespaces().is_some() {
         return Err(Refusal::Command(call.command.name));
     }
@@ -108,6 +112,8 @@ fn check_with(selector: &Selector, call: Invocation<'_>) -> Result<(), Refusal> 
             channels(arguments.get(1..).unwrap_or_default(), &|name| shows_channel(selector, name))
         }
 
+        // These commands reveal keys, so they need read access to all of them, which the empty prefix
+        // stands for.
         "cluster|countkeysinslot" | "cluster|getkeysinslot" => {
             selector.allows_prefix(KeyAccess::READ, namespace, b"").then_some(()).ok_or(refused)
         }
