@@ -39,6 +39,7 @@ pub struct Deadline {
     /// The time that [`Self::renew`] leaves for the next step of the work, such as the transfer of one
     /// chunk.
     timeout: Duration,
+    /// The latest time to which `at` may be extended, or `None` if there is no limit.
     cap: Option<Instant>,
 }
 

@@ -1,4 +1,5 @@
-//! Errors that several modules create, and changes to the outcome of an error.
+//! Errors that several modules create, and changes to the *outcome* of an error. The outcome tells a client
+//! whether its failed write certainly had no effect (not applied) or may have had one (unknown).
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::idempotency_error;

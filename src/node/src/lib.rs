@@ -12,13 +12,15 @@
 //! | Catalog | `catalog` | What the meta group stores: the metadata, namespaces, users and scripts |
 //! | Features | `features` | The state of watches, locks, read-through and others |
 //!
+//! A *latch* is a transaction's claim on keys in a leader's memory, which makes other writes to them wait.
+//!
 //! Reads and writes are methods of [`Node`]. It hands out the other components, as in
 //! `node.namespaces().list(deadline)`.
 //!
 //! Guarantees:
 //! - A request times out at its deadline, which progress can extend (see [`deadline::Deadline`]).
 //! - A write is sent again only if it is certain that the earlier attempt was not applied and never will be.
-//! - Every error states whether the request was certainly not applied or may have been.
+//! - Every error of a write states whether it was certainly not applied or may have been.
 //!
 //! Any node accepts any key: [`Node::read`] and [`Node::write`] route the request to the group that owns the
 //! key's slot. The control plane in `quorate-cluster` starts and stops a node.

@@ -1,4 +1,9 @@
 //! Limits, timeouts and intervals of a node.
+//!
+//! A group's *map* is its keys and values in memory, and its *time* is its replicated clock. Large values
+//! travel in *chunks* of `CHUNK_BYTES`. A transaction on keys in several groups first sends each of them a
+//! *prepare*, which locks its keys; the node that does so is the *coordinator*, and the groups are the
+//! *participants*. *Read-through* fetches missing keys from their *origin*, the service behind the cache.
 
 use std::time::Duration;
 
@@ -24,8 +29,8 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const UNCACHEABLE_MS: u64 = 1000;
 /// Timeout for storing a value that read-through has fetched from the origin.
 pub const LOAD_WRITE_WITHIN: Duration = Duration::from_secs(5);
-/// How long a reader in a namespace that fails open waits for the cache, before it fetches the key from the
-/// origin.
+/// How long a reader waits for the cache before it fetches the key from the origin, in a namespace that
+/// *fails open*, that is, bypasses an unavailable cache.
 pub const FAIL_OPEN_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent read-through fetches per namespace on one node. Further ones wait.
 pub const CONCURRENT_LOADS_MAX: usize = 64;
@@ -324,9 +329,11 @@ pub const WATCHER_QUEUE_MAX: usize = 4096;
 pub const WATCHER_QUEUE_KEY_BYTES: usize = 1024;
 /// Maximum number of values read in one batch for a watcher that requested values.
 pub const WATCHER_ENTRIES_AT_ONCE: usize = 16;
-/// How often a node confirms that its watchers have received every change.
+/// How often a node confirms with the leaders that its watchers have received every change, unless a
+/// watcher needs progress notifications more often.
 pub const WATCH_CONFIRMED_EVERY: Duration = Duration::from_secs(1);
-/// Timeout for confirming that watchers have every change. They receive no new changes meanwhile.
+/// Timeout for confirming that watchers have every change. They receive no new changes meanwhile. It is
+/// also the shortest interval between confirmations.
 pub const WATCH_CONFIRMED_WITHIN: Duration = Duration::from_millis(250);
 /// Default interval of progress notifications to an idle watcher.
 pub const WATCH_PROGRESS_DEFAULT: Duration = Duration::from_secs(10);

@@ -16,7 +16,8 @@ use quorate_primitives::{GroupId, NodeId};
 use crate::limits::SHARE_TOLERANCE_DIVISOR;
 use crate::metadata::ClusterMetadata;
 
-/// One part in this many of a node's memory limit is reserved for everything other than maps and log.
+/// One part in this many of a node's memory limit is reserved for everything other than the groups' keys
+/// and the log.
 const MEMORY_RESERVE_DIVISOR: u64 = 32;
 
 /// One part in this many of a node's memory for keys is never lent to a group, so that the others can grow
@@ -26,6 +27,7 @@ const UNLENT_DIVISOR: u64 = 8;
 /// The data for computing each group's share of the cluster's memory.
 pub struct MemoryShares<'a> {
     metadata: &'a ClusterMetadata,
+    /// The number of slots of each group.
     slots: BTreeMap<GroupId, u64>,
     /// For each node, the memory available for keys and the number of slots it stores.
     nodes: BTreeMap<NodeId, (u64, u64)>,

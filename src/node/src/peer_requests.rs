@@ -104,6 +104,8 @@ impl Node {
         Ok(())
     }
 
+    /// Passes a Raft message to its group's replica. Without an open replica, the message goes to the
+    /// repair that waits for a peer's snapshot, if there is one, and is otherwise dropped.
     fn serve_raft(&self, service: Service, body: Bytes, responder: Responder) -> Result<(), DecodeError> {
         let mut input = Decoder::new(body);
         let group = input.u32()?;
@@ -130,6 +132,8 @@ impl Node {
         }
     }
 
+    /// Returns whether the metadata lists this node as a replica of a group of which only the vote is left
+    /// on its disk.
     fn is_cleared_member(&self, group: GroupId) -> bool {
         let metadata = self.inner.requests.router.metadata();
         let is_member = metadata.is_some_and(|metadata| {
@@ -138,6 +142,8 @@ impl Node {
         is_member && self.inner.storage.replicas.has_left(group).unwrap_or(false)
     }
 
+    /// Opens a group's replica. `NeedsSnapshot` is not logged as an error: the replica then waits for a
+    /// peer's snapshot.
     fn open_in_background(&self, group: GroupId) {
         let storage = self.inner.storage.clone();
         task::spawn(async move {

@@ -4,6 +4,9 @@
 //! Updates reach a node in two ways: from its local meta group replica as soon as they are applied, and from
 //! a linearizable read every `USERS_CONFIRM_INTERVAL`. Only that read proves to the authenticator that its
 //! registry is current.
+//!
+//! A *token* is a user with a generated password. It may have an expiry time, both by the wall clock and in
+//! *cluster time*, the replicated clock of the meta group.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -55,7 +58,7 @@ pub struct TokenRequest {
 #[derive(Debug)]
 pub struct UserSettings {
     options: AuthenticatorOptions,
-    /// The users of the configuration.
+    /// The users of the configuration, with which the registry is first filled (*seeded*).
     seeds: Vec<User>,
 }
 
@@ -95,10 +98,13 @@ impl UserSettings {
     }
 }
 
+/// Returns the number of a namespace without consulting the cluster. An unknown name gets a number that
+/// clients cannot use.
 fn assumed_namespace(name: &str) -> NamespaceId {
     if name == "default" { DEFAULT_NAMESPACE } else { name.parse().unwrap_or(NamespaceId::MAX) }
 }
 
+/// Returns a hash of each user's rules and passwords, by name.
 fn fingerprints(users: &[User]) -> BTreeMap<String, String> {
     users.iter().map(|user| (user.name().to_owned(), user.fingerprint())).collect()
 }
@@ -129,6 +135,7 @@ pub struct Users {
     config: Arc<Config>,
     metadata: Arc<MetadataStore>,
     authenticator: Arc<Authenticator>,
+    /// The users of this node's configuration.
     seeds: Vec<User>,
 }
 
@@ -150,6 +157,9 @@ impl Users {
             sleep(USERS_RETRY).await;
         }
         let mut registry = self.authenticator.subscribe();
+
+        // Whether `CHANGED_DEFAULT_FILE` has been written. The registry stores `default` only once it has
+        // been changed.
         let mut is_recorded = false;
         loop {
             let has_default = registry.borrow_and_update().get(DEFAULT_USER).is_some();
@@ -168,8 +178,10 @@ impl Users {
     }
 
     /// Applies the users of the configuration to the registry, and warns of those that differ in the
-    /// cluster. Returns a fingerprint of each configured user, which the caller passes as `previous` at the
-    /// node's next start. Without `previous`, the users are added only to a cluster that has no users.
+    /// cluster. Returns a fingerprint (a hash of the rules and passwords) of each configured user, which
+    /// the caller passes as `previous` at the node's next start. Without `previous`, the users only seed a
+    /// new registry. With it, the edits to the configuration since that start are applied; in a cluster of
+    /// several nodes, only to users that nothing else has changed meanwhile.
     ///
     /// # Errors
     /// If the meta group is unavailable. The call may be repeated.
@@ -187,7 +199,8 @@ impl Users {
         let namespace = |name: &str| metadata.namespace(name).unwrap_or_else(|| assumed_namespace(name));
         let users: Vec<User> = self.seeds.iter().map(|user| user.with_namespaces(&namespace)).collect();
 
-        // An empty list is more likely a missing file or variable than the wish to delete every user.
+        // An empty list is more likely a missing file or variable than the wish to delete every user. The
+        // user `default` alone does not count as a list if it may come from `--requirepass`.
         let has_list = users.iter().any(|user| user.name() != DEFAULT_USER)
             || self.config.requirepass.is_none() && !users.is_empty();
         let is_configured = |name: &str| users.iter().any(|user| user.name() == name);
@@ -223,6 +236,8 @@ impl Users {
         Ok(record)
     }
 
+    /// Reads the registry linearizably, and tells the authenticator that it was current when the read
+    /// began.
     async fn confirm(&self) -> Result<()> {
         let requested_ms = clock::boot_ms();
         if let Some(entry) = self.metadata.read_entry(users_key()).await? {

@@ -104,6 +104,8 @@ impl BlockedKeys {
         let cancellation = Some(WaitRequest::CancelWait { group, keys: keys.clone(), wait });
         let mut remote = RemoteWait { transport: self.storage.transport.clone(), leader, cancellation };
         let request = WaitRequest::AwaitElements { group, keys, waited_ms, tried_ms, wait };
+
+        // The extra second lets the response arrive when the leader ends the wait at its own limit.
         let within = REMOTE_BLOCK_MAX + Duration::from_secs(1);
         let has_ended = tokio::select! {
             biased;
@@ -130,7 +132,8 @@ impl BlockedKeys {
         }
     }
 
-    /// Waits on behalf of another node's client, for a limited time.
+    /// Waits on behalf of another node's client, for a limited time. `ago_ms` has the times since the
+    /// client blocked and since it last tried to pop.
     async fn await_for_peer(&self, group: GroupId, keys: Vec<Key>, ago_ms: [u64; 2], wait: WaitId) {
         let Some(replica) = self.storage.replicas.get(group) else { return };
         let now = Instant::now();
@@ -169,6 +172,8 @@ impl BlockedKeys {
     /// Waits until a node is disconnected or has stopped responding.
     async fn await_disconnect(&self, node: NodeId) {
         let mut health = self.storage.transport.watch_health();
+
+        // Only later changes of health count, because the node's request has just arrived.
         health.mark_unchanged();
         while health.changed().await.is_ok() {
             if self.requests.router.is_unresponsive(node) || !self.storage.transport.reaches(node) {

@@ -1,5 +1,5 @@
-//! Fill leases, which prevent cache stampedes: one client fetches a missing key from the origin while the
-//! others wait for the result.
+//! Fill leases, which prevent cache stampedes: one client fetches a missing key from the *origin* (the
+//! database or service behind the cache) while the others wait for the result.
 //!
 //! A fill lease is a lock ([`crate::features::locks`]) with a TTL, stored under the same key in an internal
 //! namespace. Any change to the key revokes the lease, so a value fetched before a write or delete can never
@@ -103,8 +103,8 @@ impl FillLeases<'_> {
         })
     }
 
-    /// Like [`Self::read_or_fill`], and records `owner` in the lease. `first_read` is the result of reading
-    /// the key, if the caller has done that.
+    /// Like [`Self::read_or_fill`], and records `owner` in the lease: a node id, or an empty string for a
+    /// client. `first_read` is the result of reading the key, if the caller has done that.
     ///
     /// # Errors
     /// As for [`Self::read_or_fill`].
@@ -291,6 +291,9 @@ impl FillLeases<'_> {
 
     async fn write(&self, fill: Fill, deadline: Instant) -> Result<WriteOk> {
         let written = self.node.write(Command::Fill(fill), deadline).await?;
+
+        // `Deleted` means that a tag has been invalidated since the token was issued, so the command has
+        // only ended the lease.
         if matches!(written.reply, Reply::Deleted { .. } | Reply::Rejected(Rejection::VersionMismatch { .. }))
         {
             return Err(lease_ended().group(written.group));

@@ -38,8 +38,8 @@ impl Node {
     /// Returns the cluster time in ms, or `None` if this node has not received it from the meta group since
     /// it started.
     ///
-    /// This is the group time of the meta group. It begins at the Unix time of the cluster's first leader,
-    /// and then follows the boot clocks, so it ignores a step of a wall clock.
+    /// This is the replicated clock of the meta group. It begins at the Unix time of the cluster's first
+    /// leader, and then follows the leaders' monotonic boot clocks, so it ignores a step of a wall clock.
     pub fn cluster_time_ms(&self) -> Option<u64> {
         self.inner.metadata_store.cluster_time_ms()
     }
@@ -102,6 +102,7 @@ impl Node {
         key: &IdempotencyKey,
         deadline: Instant,
     ) -> Vec<Result<WriteOk>> {
+        // The caller sets a refusal if this copy must not be executed, for example because of a rate limit.
         let mut refusal = key.refusal.clone();
         if refusal.is_none() {
             refusal = writes.iter_mut().try_for_each(|once| self.set_record_terms(&mut once.request)).err();
@@ -149,6 +150,8 @@ impl Node {
     }
 }
 
+/// Extracts the reply of the client's command from that of its `Idempotent` wrapper. `shape` says which
+/// kind of command was wrapped. A stored result reports the group and the time at which it was stored.
 fn unwrapped(shape: ReplyShape, written: WriteOk) -> Result<IdempotentOk> {
     let Unwrapped { reply, stored_at } =
         shape.unwrap(written.reply).map_err(|error| error.group(written.group))?;

@@ -1,7 +1,9 @@
 //! Bulk import of entries from a backup or another store, batched into log entries.
 //!
-//! A large value arrives in one request for each chunk. Only its group keeps the state of that transfer, so
-//! the client can continue at any node. The group drops the chunks of a transfer that stalls.
+//! A large value arrives in one request for each chunk. Its group *stages* the chunks: it stores them under
+//! the transfer's id, where they belong to no key until the last one has arrived. Only the group keeps the
+//! state of that transfer, so the client can continue at any node. The group drops the chunks of a transfer
+//! that stalls.
 
 use std::collections::BTreeMap;
 
@@ -41,8 +43,9 @@ pub struct ImportCounts {
 }
 
 impl Requests {
-    /// Imports entries whose timestamps are Unix time in ms. On failure, some may have been stored. Retrying
-    /// is safe unless the keys have been modified since.
+    /// Imports entries whose timestamps are Unix time in ms. Existing keys are overwritten only if
+    /// `replaces` is set. On failure, some entries may have been stored. Retrying is safe unless the keys
+    /// have been modified since.
     pub(crate) async fn import(
         &self,
         keys: Vec<CopiedKey>,
@@ -114,7 +117,8 @@ impl Requests {
     }
 
     /// Stages one chunk of a large value, and imports the key after the last one. Nothing is staged if the
-    /// key exists and is not to be replaced. A chunk may be repeated.
+    /// key exists and is not to be replaced. A chunk may be repeated. `sequence` is the chunk's index, from
+    /// 0.
     pub(crate) async fn import_chunk(
         &self,
         ImportChunk { id, sequence, stored_bytes, mut key, chunk, .. }: ImportChunk,
@@ -155,7 +159,8 @@ impl Requests {
         self.import(vec![key], replaces, deadline).await
     }
 
-    /// Splits keys by group, into chunks of one log entry each.
+    /// Splits keys by group, into lists that each become one log entry. These lists are unrelated to the
+    /// chunks of a large value.
     fn import_chunks(&self, mut keys: Vec<CopiedKey>) -> Result<Vec<(GroupId, Vec<CopiedKey>)>> {
         // Inserting in the map's own order is several times faster.
         keys.sort_by_cached_key(|copied| Position::of(&copied.key));

@@ -33,6 +33,7 @@ pub struct LockInfo {
     pub fence: u64,
     /// The lock's remaining TTL in ms.
     pub expires_in_ms: u64,
+    /// The version of the lock's key. Unlike the fencing token, it also changes when the lock is extended.
     pub(crate) version: u64,
 }
 
@@ -65,6 +66,7 @@ pub struct LockWaiter {
     /// The lock as the last attempt to acquire it has found it.
     pub(crate) current: LockInfo,
     watcher: Watcher,
+    /// Whether `watcher` has been registered, so that it misses no later change.
     is_watching: bool,
     /// When the lock is read again even without an event.
     next_read: Instant,
@@ -122,8 +124,9 @@ impl Locks<'_> {
         LockResult::of(self.node.write(Command::AcquireLock(acquire), deadline).await?)
     }
 
-    /// Like [`Self::acquire`], but at most once for all copies of the request. Only the result with which the
-    /// wait ends is stored. [`LockResult::of`] interprets it.
+    /// Like [`Self::acquire`], but at most once for all requests with this idempotency key. Only the result
+    /// with which the wait ends is stored for repeated requests, because a stored "busy" would make each
+    /// further attempt fail. [`LockResult::of`] interprets the result.
     ///
     /// # Errors
     /// As for [`Node::write_idempotent`].
@@ -320,6 +323,7 @@ impl Locks<'_> {
         }
     }
 
+    /// Reads a lock linearizably. Returns the result of the read, and the lock unless it is free.
     pub(crate) async fn read_lock(&self, key: &Key, deadline: Instant) -> Result<(ReadOk, Option<LockInfo>)> {
         let read = Read::new(key.clone(), Consistency::Linearizable, ValuePart::Full);
         // This is an internal read, so it bypasses the hit and miss counters.

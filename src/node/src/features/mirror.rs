@@ -47,8 +47,8 @@ pub const CURSORS: &str = "mirrors";
 /// The rank that orders a mirrored key's states across clusters, for last-write-wins.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct StateRank {
-    /// The group time of the write, in ms. If it replaced a state from another cluster, it is at least one
-    /// greater than that state's.
+    /// The time of the write by its group's replicated clock (*group time*), in ms. If it replaced a state
+    /// from another cluster, it is at least one greater than that state's.
     pub time_ms: u64,
     /// The id of the originating cluster, which breaks ties.
     pub cluster: Bytes,
@@ -59,7 +59,8 @@ pub struct StateRank {
 /// The state of a key, as sent to another cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MirroredState {
-    /// The key has this entry, as of this group time.
+    /// The key has this entry. The number is the group time at which the entry was read, in ms, to which
+    /// its expiry times are relative.
     Entry(StateRank, Entry, u64),
     /// The key was deleted. The source cluster's values up to the given version are obsolete.
     Deleted(StateRank, u64),
@@ -141,15 +142,20 @@ struct EntryAndStamp<'a> {
 }
 
 impl EntryAndStamp<'_> {
-    /// Returns whether the entry and its stamp were read at the same revision of the group.
+    /// Returns whether the entry and its stamp were read at the same revision, that is, from the same state
+    /// of the group.
     fn is_consistent(&self) -> bool {
         (self.entry.group, self.entry.revision) == (self.stamp.group, self.stamp.revision)
     }
 
+    /// Returns the state to send to another cluster. `cluster` is the id of this cluster, and the other
+    /// arguments are as for `Mirror::states`.
     fn state(&self, cluster: &Bytes, deleted: Option<KnownDeletion>, only_gone: bool) -> MirroredState {
         let here = self.rank(cluster);
         let deletion = self.deletion(cluster, deleted);
         let was_deleted = self.stamp().is_some_and(|stamp| stamp.change != StampedChange::Put);
+
+        // The version up to which this cluster's values of the key are obsolete.
         let gone = match &self.entry.entry {
             Some(_) => deleted.map_or(0, |deleted| deleted.version),
             // The read has waited for any prepared transaction on the key, so the key's next version will
@@ -204,7 +210,8 @@ impl EntryAndStamp<'_> {
         (!was_brought).then(|| self.own(cluster, time_ms, version))
     }
 
-    /// Returns the rank of the key's entry or absence, or `None` if it is unknown.
+    /// Returns the rank of the key's entry or absence, or `None` if it is unknown. If a mirrored entry has
+    /// been removed here, the time of the removal is unknown, so the absence ranks just above that entry.
     fn rank(&self, cluster: &Bytes) -> Option<StateRank> {
         let stamp = self.stamp();
         match &self.entry.entry {
@@ -243,9 +250,10 @@ impl Mirror<'_> {
     }
 
     /// Returns the states of the keys, in order. Each key comes with the deletion that the change feed
-    /// reported for it, if any. With `only_gone`, a missing key is always [`MirroredState::Absent`]. The
-    /// result is truncated at the response size limit, and [large](MirroredState::is_large) values are left
-    /// out.
+    /// reported for it, if any. `only_gone` is for a caller that only wants to know which keys no longer
+    /// exist: no values are read, and a missing key is always [`MirroredState::Absent`]. The result may
+    /// cover only the leading keys, because of the response size limit or of concurrent writes.
+    /// [Large](MirroredState::is_large) values are left out.
     ///
     /// # Errors
     /// `unknown-namespace`, `bad-key`, or the first error of [`Node::read`]. `too-large` is returned only for
@@ -404,6 +412,7 @@ impl Mirror<'_> {
         Ok(id.into())
     }
 
+    /// Reads keys linearizably. Returns two results for each key: its entry, and then its stamp.
     async fn read_with_stamps<'a>(
         &self,
         keys: impl Iterator<Item = &'a Bytes>,
@@ -441,6 +450,7 @@ enum MergeStep {
     Ignore,
 }
 
+/// Decides how to merge a state from the cluster with the id `from`. `cluster` is the id of this cluster.
 fn decide(found: &EntryAndStamp<'_>, state: &MirroredState, cluster: &Bytes, from: &Bytes) -> MergeStep {
     let here = found.rank(cluster);
     let is_here = found.entry.entry.is_some();
@@ -492,6 +502,8 @@ fn command(
         Some(_) => None,
         None => found.entry.entry.as_ref().map(|entry| (entry, found.entry.time_ms)),
     };
+
+    // The remaining TTL: `None` without an entry, and `Some(None)` for an entry that never expires.
     let left_ms = entry.map(|(entry, now_ms)| Some(entry.expiry_time?.saturating_sub(now_ms).max(1)));
     // The mirror stamp outlives the key for a while, as a tombstone.
     let expiry = match left_ms {
@@ -499,6 +511,8 @@ fn command(
         left_ms => Expiry::AfterMs(left_ms.flatten().unwrap_or(0) + MIRROR_TOMBSTONE_TTL.as_millis() as u64),
     };
 
+    // `Set` takes the TTLs of hash fields instead of their expiry times, so `now_ms` is subtracted from
+    // those.
     let change = state.map(|_| match entry {
         Some((entry, now_ms)) => {
             let key = own_key.clone();
@@ -540,6 +554,7 @@ fn rank(input: &mut Decoder) -> Result<StateRank, DecodeError> {
     Ok(rank)
 }
 
+/// The first byte of an encoded list of states. A part of a large value begins with 2 instead.
 const FORMAT_VERSION: u8 = 1;
 
 /// Encodes the states of mirrored keys for another cluster.

@@ -16,10 +16,12 @@ pub(crate) type MetadataReceiver = watch::Receiver<Option<Arc<ClusterMetadata>>>
 #[derive(Default)]
 pub(crate) struct LocalMetadata {
     current: ArcSwapOption<ClusterMetadata>,
-    /// A copy of `namespaces_created`, which every Redis request needs.
+    /// A copy of the metadata's `namespaces_created`, from which the number of databases follows. Every
+    /// Redis request needs it.
     namespaces_created: AtomicU16,
     changes: watch::Sender<Option<Arc<ClusterMetadata>>>,
-    /// The highest namespace epoch that a group or another node has reported.
+    /// The highest namespace epoch that a group or another node has reported. That epoch is a counter which
+    /// increases with every change of any namespace, so a higher one shows that this copy is outdated.
     reported_epoch: AtomicU64,
     fetch_requested: Notify,
 }

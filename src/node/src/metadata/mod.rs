@@ -1,7 +1,7 @@
 //! Cluster metadata: a JSON document stored under one key of the meta group and updated by compare-and-set.
 //!
-//! This module contains only data and pure functions. The metadata is an ordinary key, so it uses the same
-//! log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
+//! This module contains only data and functions without I/O. The metadata is an ordinary key, so it uses
+//! the same log, snapshots and reads as any other. Keeping it in one key makes every change atomic.
 
 pub mod backup_schedule;
 pub(crate) mod local_copy;
@@ -92,13 +92,14 @@ pub struct NodeRecord {
 pub struct ClusterMetadata {
     /// The random id of the cluster.
     pub cluster_id: String,
-    /// The epoch of the slot table.
+    /// The version of the slot table, which increases whenever slots change owner.
     pub epoch: u64,
     /// The nodes of the cluster.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The ids of removed nodes, which are never reused.
     pub removed: BTreeSet<NodeId>,
-    /// The nodes from which the rebalancer moves all replicas.
+    /// The nodes from which the rebalancer, which places replicas and leaders automatically, moves all
+    /// replicas.
     pub drained: BTreeSet<NodeId>,
     /// The nodes that lost their data directory and have joined again under a new id. The rebalancer removes
     /// them.
@@ -137,7 +138,8 @@ pub struct ClusterMetadata {
     pub slot_epochs: BTreeMap<GroupId, u64>,
     /// The ids of removed groups, which are never reused.
     pub removed_groups: BTreeSet<GroupId>,
-    /// The version to which the latest recovery from a lost quorum has advanced its groups, or 0.
+    /// The key version to which the latest recovery from a lost quorum has advanced its groups, or 0. It is
+    /// above all versions that the lost entries may have used.
     #[serde(default)]
     pub version_floor: u64,
     /// The ids of the namespaces that have a name.
@@ -483,7 +485,7 @@ impl ClusterMetadata {
     }
 
     /// Returns whether a node is listed as a replica of a group, or an unfinished addition may have made it
-    /// one.
+    /// one. Every node may have a replica of the meta group.
     pub fn may_have_replica(&self, group: GroupId, node: NodeId) -> bool {
         let is_unfinished = |operation: &Operation| {
             operation.group == Some(group)
@@ -553,7 +555,8 @@ impl ClusterMetadata {
         are_new
     }
 
-    /// Records the slots that a group has just reported owning. Returns whether anything changed.
+    /// Records the slots that a group has just reported owning, with their slot epoch. Returns whether
+    /// anything changed. The final epoch, `AssignSlots::LAST`, means that the group is being removed.
     pub fn record_owned_slots(&mut self, group: GroupId, epoch: u64, slots: &SlotSet) -> bool {
         if epoch == AssignSlots::LAST {
             self.forget_group(group);
@@ -630,7 +633,8 @@ impl ClusterMetadata {
         self.groups_wanted = 0;
     }
 
-    /// Records a new slot migration. Returns `false` and changes nothing if one is running.
+    /// Records a new slot migration. Returns `false` and changes nothing if one is running. An operation
+    /// has a `reason` only if the cluster started it automatically.
     pub fn begin_migration(&mut self, operation: &Operation) -> bool {
         let is_free = !self.running().any(|known| SLOT_MIGRATION_KINDS.contains(&known.kind));
         if is_free {
@@ -661,7 +665,8 @@ impl ClusterMetadata {
         self.slots.get(at).filter(|range| range.first <= slot).map(|range| range.group)
     }
 
-    /// Records an admin operation. If the history is full, the oldest finished one is dropped.
+    /// Records an admin operation. If the history is full, the oldest finished one is dropped, but never
+    /// the newest. If all others are running, the oldest of them is dropped.
     pub fn record(&mut self, operation: Operation) {
         match self.operations.iter_mut().find(|known| known.id == operation.id) {
             Some(known) => *known = operation,

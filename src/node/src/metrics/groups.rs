@@ -1,5 +1,5 @@
 //! The metrics of this node's groups: their state and, for groups led here, the progress of the other
-//! replicas.
+//! replicas. *Group time* is a group's replicated clock, which determines when its keys expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -129,6 +129,7 @@ pub(crate) struct LeaderChanges(Mutex<BTreeMap<GroupId, SeenLeader>>);
 
 #[derive(Debug, Default)]
 struct SeenLeader {
+    /// The term and its leader.
     last: Option<(u64, NodeId)>,
     changes: u64,
 }

@@ -25,7 +25,9 @@ use crate::{Read, ReadOk, WriteOk};
 const PROTOCOLS: [&str; 3] = ["http", "resp", "none"];
 /// The label values of the consistency levels, in the order of [`Consistency`].
 const CONSISTENCIES: [&str; 3] = ["linearizable", "lease", "local"];
+/// The outcomes of a read. The counters are indexed by the position in this array.
 const FOUND: [&str; 3] = ["hit", "miss", "failed"];
+/// The outcomes of a scan.
 const SCANNED: [&str; 2] = ["done", "failed"];
 /// The outcomes of a write: executed, rejected at apply time without effect, refused before being proposed,
 /// or unknown.
@@ -38,8 +40,11 @@ type Counts<const N: usize> = [AtomicU64; N];
 /// The counters of one protocol.
 #[derive(Debug)]
 struct ProtocolTable {
+    /// Indexed by `CONSISTENCIES`, and then by `FOUND`.
     reads: [Counts<3>; 3],
+    /// Indexed by `CONSISTENCIES`, and then by `SCANNED`.
     scans: [Counts<2>; 3],
+    /// Indexed by the kind of command, and then by `WRITTEN`.
     writes: [Counts<4>; Command::NAMES.len()],
 }
 
@@ -57,7 +62,8 @@ impl Default for ProtocolTable {
 #[derive(Debug, Default)]
 pub struct OperationMetrics {
     tables: PerThread<[ProtocolTable; PROTOCOLS.len()]>,
-    /// The hits and misses of the reads that went through the log.
+    /// The hits and misses of the reads that went through the Raft log, because they were pipelined with
+    /// writes.
     logged_reads: PerThread<Counts<2>>,
     latency: [[RequestHistogram; AccessKind::ALL.len()]; Protocol::ALL.len()],
 }
@@ -139,7 +145,7 @@ impl OperationMetrics {
         PeriodView { http: http.0, resp: resp.0, failed: http.1 + resp.1, latency, ..PeriodView::default() }
     }
 
-    /// Reports all metrics. Counters that are 0 are left out.
+    /// Reports all metrics. In `quorate_operations_total`, counters that are 0 are left out.
     pub(super) fn metrics(&self, scrape: &mut Scrape) {
         let found = FOUND.into_iter().zip(self.hits_and_misses());
         scrape.counter("quorate_reads_total", "Key lookups by this node's clients.").by("found", found);
@@ -164,7 +170,8 @@ impl ProtocolTable {
         self.reads.iter().flatten().chain(self.scans.iter().flatten()).chain(self.writes.iter().flatten())
     }
 
-    /// Returns the total number of operations and the number of failed ones.
+    /// Returns the total number of operations and the number of failed ones. Refused writes and those with
+    /// an unknown outcome count as failed, but misses and rejected writes do not.
     fn sums(&self) -> (u64, u64) {
         let sum = |counts: &[AtomicU64]| counts.iter().map(|count| count.load(Relaxed)).sum::<u64>();
         let reads = self.reads.iter().map(|counts| (sum(counts), sum(&counts[2..])));

@@ -59,7 +59,8 @@ pub(crate) struct KeyStart {
     group: GroupId,
     /// A revision that the group had reached.
     known_revision: Revision,
-    /// The key's state in the local replica.
+    /// A condition that holds while the key stays as the local replica has it. `None` if there is no such
+    /// replica, a prepared transaction is about to change the key, or all keys are in one group.
     condition: Option<Condition>,
 }
 

@@ -43,6 +43,7 @@ type Opened = Option<(Entry, bool)>;
 pub struct Fetched {
     view: ViewReader,
     value: Value,
+    /// Counts the copy towards this node's memory.
     pub(crate) charge: TransferCharge,
 }
 
@@ -53,6 +54,8 @@ impl Drop for Fetched {
 }
 
 impl Views {
+    /// Returns a clone of a collection from this node's replica, if that has at least this version of the
+    /// key.
     pub(crate) fn local_collection(&self, key: &Key, version: u64) -> Option<Entry> {
         let replica = self.router.storage.replicas.get(self.router.group_of(key.slot()).ok()?)?;
         let found = replica.map().read().get_part(key, &ValuePart::Full);

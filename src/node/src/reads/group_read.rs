@@ -2,9 +2,11 @@
 //!
 //! A leader confirms its leadership and reads its own replica. A follower gets a read index from the
 //! leader, and a node without a replica sends its query there (both in `shared_reads.rs`). A `local` read
-//! takes any replica as it is. If this first choice fails, the router tries the group's replicas until the
-//! deadline. A result counts only if the group and this node agree on the *epoch* of the namespace's last
-//! deletion, so that no read returns the data of a deleted namespace.
+//! may be stale, and takes any replica that is not older than an earlier `local` read through this node. If
+//! this first choice fails, the router tries the group's replicas until the deadline. A result counts only
+//! if the group and this node agree on the *epoch* of the namespace's last deletion, so that no read
+//! returns the data of a deleted namespace. The epoch is a counter that increases with every change of any
+//! namespace.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -41,7 +43,10 @@ pub struct Reader {
     pub(super) shared: Arc<SharedReads>,
     /// The newest state of each group that local reads have returned, to keep them monotonic.
     pub(super) monotonic: MonotonicReads,
+    /// The newest value of each group's change counter that this node has seen, for reads in several
+    /// groups.
     pub(crate) revisions: KnownRevisions,
+    /// The latest time of each group's replicated clock that this node's transactions have seen.
     pub(crate) group_times: GroupTimes,
 }
 
@@ -153,6 +158,8 @@ impl Reader {
         self.read_group(read, deadline).await.map(drop)
     }
 
+    /// Declines a read unless this replica leads its group. Also refuses it if a key waits for a
+    /// transaction that cannot finish until the outage of another group ends.
     fn admit_read(&self, replica: &Group, read: &GroupRead<impl ToRead>) -> Forwarded<()> {
         self.router.admit_leading(replica)?;
         self.router.check_read_locks(replica, &read.query)
@@ -194,6 +201,7 @@ impl Reader {
         is_admitted.then_some(found)
     }
 
+    /// Makes one attempt to read at `node`. All attempts of a read share `has_timed_out`.
     async fn try_read(
         &self,
         node: NodeId,

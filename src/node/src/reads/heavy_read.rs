@@ -1,5 +1,5 @@
 //! Completes *heavy reads*, the reads of collections whose replies take too much work to build under the
-//! lock of a group's map (`docs/design/large-values.md`).
+//! lock of a group's map, which holds its keys (`docs/design/large-values.md`).
 //!
 //! For a heavy read, a replica returns a copy-on-write clone of the collection, and *defers* the command. A
 //! reader on the same node works on that clone, off the event loop. If the read came from a peer, the
@@ -67,6 +67,7 @@ fn decode_piece(input: &mut Decoder) -> Result<(usize, Bytes), DecodeError> {
 }
 
 impl Views {
+    /// Returns a reader for the reply if `found` is a deferred range read, and otherwise `None`.
     pub(crate) fn range_reader(self: &Arc<Self>, found: &ReadOk) -> Result<Option<RangeReader>> {
         let Some(entry) = &found.entry else { return Ok(None) };
         let view = match entry.deferred() {
@@ -114,6 +115,8 @@ impl Views {
             }
             _ => 0,
         };
+
+        // A *call* is a command on a collection, which the read executes instead of returning the value.
         let is_call = |(_, part): &(Key, ValuePart)| matches!(part, ValuePart::Call(_));
         let has_calls = matches!(&read.query, GroupQuery::Keys(keys) if keys.iter().any(is_call));
         let encode = move || {
@@ -126,6 +129,9 @@ impl Views {
             }
             rpc::put_forwarded(&outcome, rpc::put_response)
         };
+
+        // Heavy work runs off the event loop. Calls may take long, so they run in slices, between which
+        // they can be cancelled.
         match work_bytes > HEAVY_READ_BYTES {
             true if has_calls => blocking::compute_sliced(encode).await,
             is_heavy => blocking::compute_if(is_heavy, encode).await,

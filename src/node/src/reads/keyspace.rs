@@ -2,6 +2,10 @@
 //!
 //! Each group is queried independently. A page or count is linearizable within a group, but different groups
 //! are read at slightly different times.
+//!
+//! A scan visits the keys in the order of their *positions*: by slot, and then by a hash of the key. A
+//! cursor is a position, encoded as a number. *Group time* is a group's replicated clock, which determines
+//! expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,6 +87,7 @@ pub struct KeyCount {
 }
 
 impl KeyCount {
+    /// Sums the statistics of several groups, each with the group time at which it was read, in ms.
     fn of(counts: &[(Usage, u64)]) -> Self {
         let all = counts.iter().fold(Usage::default(), |all, (count, _)| all + *count);
         let left_ms = |(count, time_ms): &(Usage, u64)| {
@@ -156,6 +161,8 @@ impl Reader {
         (keys * slots).checked_div(stored).map_or(SLOTS.into(), |slots| slots + 1)
     }
 
+    /// Returns the statistics of each namespace, except the server's internal ones, whose ids begin at
+    /// `IDEMPOTENCY_RECORDS`.
     pub(crate) async fn count(
         &self,
         scope: Scope,
@@ -225,8 +232,9 @@ impl Reader {
         Ok(Vec::new())
     }
 
-    /// Queries the groups in parallel, starting over if one no longer owns its slots. Returns the responses,
-    /// and the position of the first slot not covered, if any.
+    /// Queries the groups in parallel, starting over if one no longer owns its slots. `query` gets a
+    /// group's slots and the number of queried groups. Returns the responses, and the position of the first
+    /// slot not covered, if any.
     async fn read_all(
         &self,
         range: QueryRange,

@@ -29,7 +29,7 @@ use crate::{Read, ReadOk};
 /// The results in request order. `None` means that the read must still be sent or retried.
 type ReadResults = Vec<Option<Result<ReadOk>>>;
 
-/// The reads of a request that go to one group with one consistency level, and their positions in the
+/// For each group and consistency level, the reads of a request that go there, and their positions in the
 /// request.
 type GroupReads = BTreeMap<(GroupId, u8), (Vec<Read>, Vec<usize>)>;
 
@@ -69,7 +69,8 @@ impl Reader {
     }
 
     /// If the reads have one group and one consistency level, and so can be one request, returns that group
-    /// and a namespace epoch in which their namespaces are valid.
+    /// and a namespace epoch in which their namespaces are valid. That epoch counts the changes of all
+    /// namespaces, and `read_at_once` returns nothing unless the group is at the same one.
     fn only_group(&self, reads: &[Read]) -> Option<(GroupId, u64)> {
         let (first, others) = reads.split_first()?;
         self.router.metadata.with(|metadata| {
@@ -97,6 +98,8 @@ impl Reader {
     ) -> Vec<Result<ReadOk>> {
         let mut results: ReadResults = found.into_iter().map(Some).collect();
         results.resize_with(reads.len(), || None);
+
+        // The number of reads that had no result before the previous iteration.
         let mut missing = usize::MAX;
         let mut charge = current_client_buffer();
 
@@ -131,6 +134,8 @@ impl Reader {
         results.into_iter().map_while(identity).collect()
     }
 
+    /// Returns the bytes with which a result counts towards the limits of a batch. A large collection from
+    /// a local replica shares its memory with that replica, so it counts for less.
     pub(super) fn result_bytes(&self, found: &ReadOk) -> usize {
         let Some(entry) = &found.entry else { return 0 };
         // A large range that is streamed from another node counts as a full response, because the reads
@@ -171,6 +176,8 @@ impl Reader {
     /// Executes reads of one consistency level in one group. Returns the leading results; the other reads
     /// must be retried.
     async fn read_keys(&self, group: GroupId, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
+        // If clients are being disconnected for using too much memory, wait until that memory is free
+        // before building more replies.
         wait_for_evictions().await;
         let query = GroupQuery::Keys(reads.iter().map(|read| (&read.key, read.part.clone())).collect());
         let read = GroupRead::new(group, reads[0].consistency, query);

@@ -23,6 +23,8 @@ use crate::{Read, ReadOk};
 
 impl Reader {
     /// Like [`Self::read_at_least`], and the reads appear to execute in order. They must not be `local`.
+    /// The first `required` reads always get a result. The others are optional, and the returned list may
+    /// end early.
     pub(crate) async fn read_pipeline(
         &self,
         reads: &[Read],
@@ -31,6 +33,8 @@ impl Reader {
     ) -> Vec<Result<ReadOk>> {
         let mut results = Vec::new();
         let mut bytes = 0;
+
+        // The number of completed passes.
         let mut batches = 0;
         let started = Instant::now();
 
@@ -86,6 +90,8 @@ impl Reader {
 /// Returns the number of leading results that appear to have been read in order. A failed read has observed
 /// nothing, so it cannot violate the order.
 fn count_in_order(results: &[Result<ReadOk>], is_unchanged: impl Fn(usize, &ReadOk) -> bool) -> usize {
+    // The last result, from the first changed key onwards. Each later result must come from the same group,
+    // and from a state that is no older.
     let mut latest: Option<&ReadOk> = None;
     for (at, found) in results.iter().enumerate() {
         let Ok(found) = found else { continue };

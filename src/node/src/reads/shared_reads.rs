@@ -53,6 +53,7 @@ struct WaitingGroup {
     /// Whether a lease is sufficient.
     is_lease: bool,
     query_count: usize,
+    /// The encoded queries, concatenated.
     queries: Vec<u8>,
 }
 
@@ -119,8 +120,12 @@ impl SharedReads {
     }
 }
 
+/// Sends the request of a batch, and completes the batch with one response for each group. After an early
+/// return, all its reads get no result.
 async fn execute(router: Arc<Router>, mut execution: Execution<WaitingReads, Vec<Option<Confirmed>>>) {
     execution.gather().await;
+
+    // `mutant!` enables a deliberate bug, to show that the tests find it. It is false in a normal build.
     let (WaitingReads { leader, groups, .. }, deadline) = if mutant!(JoinReadIndexRequest) {
         (execution.inspect(Clone::clone), Instant::now() + READ_ATTEMPT_MAX)
     } else {

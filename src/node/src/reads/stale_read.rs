@@ -28,7 +28,9 @@ use crate::rpc::GroupResponse;
 /// decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Reached {
+    /// The time of the group's replicated clock.
     time_ms: u64,
+    /// The value of the group's change counter.
     revision: Revision,
 }
 
@@ -73,6 +75,8 @@ impl Reader {
     pub(super) fn knows_its_slots(&self, replica: &Group) -> bool {
         let known =
             self.router.metadata().and_then(|metadata| metadata.slot_epochs.get(&replica.id()).copied());
+
+        // Both numbers are slot epochs, which increase whenever the group's set of slots changes.
         known.is_none_or(|known| replica.map().read().owned().0 >= known)
     }
 

@@ -57,11 +57,14 @@ pub fn is_mirrored_part(bytes: &[u8]) -> bool {
 /// The request that starts a transfer at the leader of the key's group.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct TransferStart {
+    /// The random id under which the destination stages the chunks.
     id: TxnId,
     group: GroupId,
     key: Key,
     stamp_key: Key,
+    /// The deletion of the key that the change feed has reported to the mirror, if any.
     deleted: Option<KnownDeletion>,
+    /// The id of this cluster, the source.
     cluster: Vec<u8>,
 }
 
@@ -79,6 +82,7 @@ struct PartWriter {
     id: TxnId,
     /// The number of chunks in earlier parts.
     sequence: u64,
+    /// The stored size of the whole value.
     value_bytes: u64,
     key: Bytes,
     /// An entry without its value.
@@ -110,6 +114,7 @@ impl PartWriter {
 /// A part, as the destination receives it.
 struct ReceivedPart {
     id: TxnId,
+    /// The number of chunks in earlier parts.
     sequence: u64,
     value_bytes: u64,
     key: Bytes,
@@ -120,6 +125,7 @@ struct ReceivedPart {
 
 impl ReceivedPart {
     fn read(mut input: Decoder) -> Result<Self, DecodeError> {
+        // Skip `PART_FORMAT`.
         input.u8()?;
         let (id, sequence, value_bytes): (TxnId, u64, u64) = input.value()?;
         let state = read_states(Decoder::new(input.bytes()?))?.pop();
@@ -145,7 +151,8 @@ impl ReceivedPart {
 #[derive(Debug, Default)]
 pub struct PartAssembler {
     value: ValueAssembler,
-    /// The entry without its value, and the group time at which it was read.
+    /// The entry without its value, and the time of its group's replicated clock (group time) at which it
+    /// was read, in ms.
     first: Option<(Entry, u64)>,
 }
 

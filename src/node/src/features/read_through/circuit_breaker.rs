@@ -1,4 +1,6 @@
-//! A circuit breaker with exponential backoff for failing origins. The caller supplies the time.
+//! A circuit breaker with exponential backoff for failing *origins*, the services from which missing keys
+//! are fetched. After `ORIGIN_FAILURES_MAX` consecutive failures the circuit *opens*, and no requests are
+//! sent until it closes again. The caller supplies the time.
 //!
 //! (M. Nygard, "Release It!", 2007, "Circuit Breaker".)
 

@@ -1,10 +1,10 @@
-//! Read-through caching: fetches missing keys from the origin configured for their namespace
-//! ([`LoaderSettings`]).
+//! Read-through caching: fetches missing keys from the *origin*, the HTTP service that is configured for
+//! their namespace ([`LoaderSettings`]).
 //!
-//! One reader in the cluster fetches a key under a fill lease, and the others wait. A value close to expiry
-//! is refreshed in the background; if that fails, it is served until it expires. A circuit breaker
-//! ([`Breaker`]) protects a failing origin. Limits are per namespace, so a slow origin does not affect the
-//! others.
+//! One reader in the cluster fetches a key under a *fill lease*, a lock that any write to the key revokes,
+//! and the others wait. A value close to expiry is refreshed in the background; if that fails, it is served
+//! until it expires. A circuit breaker ([`Breaker`]) protects a failing origin. Limits are per namespace,
+//! so a slow origin does not affect the others.
 //!
 //! With [`LoaderSettings::fail_open`], a reader bypasses an unavailable cache. It fetches the key within the
 //! same limits, and stores nothing.
@@ -75,6 +75,8 @@ impl LoadedKey {
     /// Returns the result that replaces the read of the key, if the cache was bypassed.
     pub fn bypassed(&self) -> Option<ReadOk> {
         let Self::Bypassed(_) = self else { return None };
+
+        // No group has been read, so the group and the time are placeholders.
         let mut found = ReadOk::of_txn(0, None, 0, Consistency::Linearizable);
         self.complete(&mut found);
         Some(found)
@@ -101,6 +103,7 @@ pub(crate) struct Loaders {
 struct Loader {
     settings: LoaderSettings,
     breaker: Mutex<Breaker>,
+    /// Limits the number of concurrent fetches.
     permits: Semaphore,
 }
 
@@ -123,6 +126,7 @@ impl Loader {
 }
 
 impl Loaders {
+    /// Returns a namespace's loader. If its settings have changed, it is replaced, with a new breaker.
     fn with(&self, namespace: NamespaceId, settings: LoaderSettings) -> Arc<Loader> {
         let mut all = self.all.lock();
         match all.get(&namespace) {
@@ -187,6 +191,8 @@ impl ReadThrough<'_> {
         })
     }
 
+    /// Loads a key, unless the request's uncached values, whose sizes are summed in `uncached_bytes`, have
+    /// become too large.
     async fn load_within(
         &self,
         key: &Key,
@@ -231,6 +237,8 @@ impl ReadThrough<'_> {
         let lease_ttl = loader.settings.timeout() + LOAD_WRITE_WITHIN;
         let refresh = loader.settings.refresh();
         let options = FillOptions { lease_ttl, wait_until: deadline, refresh };
+
+        // With this node's id as the owner, waiting readers can revoke the lease if this node fails.
         let owner = self.node.id().to_string();
 
         loop {
@@ -296,7 +304,8 @@ impl ReadThrough<'_> {
         fetched.map_err(|error| failed(&error.to_string()))
     }
 
-    /// Fetches a key under a fill lease, and caches the response if the origin allows it.
+    /// Fetches a key under a fill lease, and caches the response if the origin allows it. Renewing the
+    /// lease with a TTL of zero releases it.
     async fn fill(&self, loader: &Loader, key: &Key, token: FillToken) -> Result<LoadedKey> {
         let leases = self.node.fill_leases();
         let fetched = self.fetch(loader, key).await;

@@ -1,4 +1,5 @@
-//! Fetches a key from its origin over HTTP, reading at most the maximum value size.
+//! Fetches a missing key from its *origin*, the HTTP service behind the cache, reading at most the maximum
+//! value size.
 
 use std::sync::OnceLock;
 

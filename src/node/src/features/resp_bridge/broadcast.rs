@@ -61,13 +61,16 @@ struct Outbox {
 struct QueuedMessage {
     body: Bytes,
     published_at: Instant,
+    /// Receives the peer's result. It is closed once the publisher no longer waits.
     response_tx: oneshot::Sender<Bytes>,
 }
 
 /// The start of a batch. Each message follows with its age in ms.
 #[derive(Debug, Serialize, Deserialize)]
 struct BatchHeader {
+    /// The id of the sender's outbox.
     stream: u64,
+    /// The number of the batch's first message.
     first: u64,
     /// The age in ms of the newest message that the outbox has dropped.
     dropped_ms: Option<u64>,
@@ -202,6 +205,9 @@ impl Broadcasts {
     ) -> impl Future<Output = Option<Bytes>> {
         let mut outboxes = self.outboxes.lock();
         let outbox = outboxes.entry(peer).or_insert_with(Outbox::open);
+
+        // `mutant!` enables a deliberate bug, to show that the tests find it. It is false in a normal
+        // build.
         let is_skipped = mutant!(SkipSuspectedNode) && self.requests.router.is_unresponsive(peer);
         let response = (!is_skipped).then(|| outbox.push(body, self.backlog_bytes_max));
         if !std::mem::replace(&mut outbox.is_sending, true) {
@@ -217,6 +223,7 @@ impl Broadcasts {
         }
     }
 
+    /// Sends a peer's messages, one batch at a time, until its outbox is empty or has been removed.
     async fn drain_outbox(self: Arc<Self>, peer: NodeId) {
         loop {
             // The wait has a timeout, so that this task notices if the peer is removed from the cluster.

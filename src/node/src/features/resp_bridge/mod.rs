@@ -159,7 +159,7 @@ impl RespBridge {
         *self.redis.lock() = Some(commands);
     }
 
-    /// Returns the RESP server, or `None` once the node has stopped.
+    /// Returns the RESP server, or `None` before it has registered and once the node has stopped.
     pub fn redis(&self) -> Option<Arc<dyn RedisCommands>> {
         self.redis.lock().clone()
     }

@@ -13,9 +13,11 @@ use quorate_primitives::GroupId;
 use quorate_primitives::codec::{DecodeError, Decoder, put_u32, put_varint};
 use sha2::{Digest, Sha256};
 
+/// The version of the encoding, which is its first byte.
 const FORMAT: u8 = 1;
 /// The size in bytes of an encoded cursor's header: format version and cluster checksum.
 const CLUSTER_BYTES: usize = 5;
+/// An estimate of the encoded size of one group's position, which only sizes the buffer.
 const POSITION_BYTES: usize = 12;
 
 /// The position up to which each group's changes have been delivered to a watcher.
@@ -24,9 +26,12 @@ pub struct WatchCursor {
     /// A checksum of the cluster id. A cluster that permanently loses entries gets a new id, because its logs
     /// diverge.
     cluster: u32,
+    /// A position is a log entry's `index`, and the number of a change in that entry (`item`). The `item`
+    /// `u32::MAX` means the end of the entry, and is encoded as 0 by adding 1.
     positions: BTreeMap<GroupId, ChangePosition>,
 }
 
+/// The empty cursor, which a watcher reports until its watch has started.
 pub(super) static BEGINNING: WatchCursor = WatchCursor { cluster: 0, positions: BTreeMap::new() };
 
 impl WatchCursor {

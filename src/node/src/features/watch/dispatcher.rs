@@ -30,9 +30,11 @@ use crate::limits::{
     WATCHER_QUEUE_MAX,
 };
 
+/// The minimum pause between polls.
 const WATCH_PAUSE: Duration = Duration::from_millis(2);
 /// The maximum pause between polls, which adds to delivery latency.
 const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// The maximum number of changes in a batch that a dispatcher puts into the inboxes.
 pub(super) const BATCH_CHANGES_MAX: usize = 64;
 /// The pause after a poll, as a multiple of the poll's duration.
 const WATCH_PAUSE_FACTOR: u32 = 20;
@@ -62,6 +64,7 @@ pub(super) struct Delivery {
 #[derive(Debug)]
 pub(super) struct Inbox {
     keys: WatchedKeys,
+    /// How often this watcher needs a confirmation.
     confirmed_every: Duration,
     waiting: Mutex<PendingChanges>,
     notify: Notify,
@@ -70,6 +73,7 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 struct PendingChanges {
     batches: Vec<Arc<ChangeBatch>>,
+    /// The number of queued changes, in which a change with a long key counts several times.
     changes: usize,
     /// Whether the inbox overflowed and changes were dropped.
     is_incomplete: bool,
@@ -140,6 +144,7 @@ impl Dispatchers {
 #[derive(Debug, Default)]
 pub(crate) struct WatchDispatcher {
     state: Mutex<DispatcherState>,
+    /// Notified when a watcher needs the idle dispatcher to start.
     wake: Notify,
     /// Notified when an attempt to start has succeeded or failed.
     started: Notify,
@@ -151,10 +156,13 @@ struct DispatcherState {
     position: Option<FeedPosition>,
     /// When the dispatcher last confirmed with the leaders that it had missed no change.
     confirmed: Option<Instant>,
+    /// The inboxes of the watchers of single keys, by key.
     one: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
+    /// The inboxes of the watchers of prefixes, by prefix.
     prefixes: BTreeMap<Vec<u8>, Vec<Weak<Inbox>>>,
     /// The lengths of the watched key prefixes.
     lengths: BTreeSet<usize>,
+    /// The shortest interval between confirmations that any inbox needs.
     confirmed_every: Duration,
 }
 
@@ -171,11 +179,13 @@ impl Default for DispatcherState {
     }
 }
 
-/// Changes and their target inboxes, grouped by watched key or prefix. Single keys sort before prefixes.
+/// Changes and their target inboxes, grouped by watched key or prefix. The flag is true for a prefix, so
+/// single keys sort before prefixes.
 type Sorted<'a> = BTreeMap<(bool, &'a [u8]), (&'a [Weak<Inbox>], Vec<SourcedChange>)>;
 
 impl DispatcherState {
-    /// Adds a change to the batch of every matching key or prefix.
+    /// Adds a change to the batch of every matching key or prefix. For a change that is not about one key,
+    /// such as an invalidation, every watched key and prefix is tested.
     fn sort<'a>(&'a self, sourced: &SourcedChange, sorted: &mut Sorted<'a>) {
         let mut add = |is_prefix, (keys, inboxes): (&'a Vec<u8>, &'a Vec<Weak<Inbox>>)| {
             sorted.entry((is_prefix, keys)).or_insert((inboxes, Vec::new())).1.push(sourced.clone());
@@ -290,6 +300,9 @@ impl WatchDispatcher {
         self.started.notify_waiters();
     }
 
+    /// Puts the changes of a page into the inboxes. The watchers of slots that have arrived in the group
+    /// are closed before the page, because the feed lacks their earlier changes. Those of slots that have
+    /// left are closed after it.
     fn fill(&self, page: FeedPage, confirmed: Option<Instant>) {
         let mut state = self.state.lock();
         state.close_slots(page.arrived.as_ref());
@@ -358,6 +371,8 @@ impl Watches {
         }
     }
 
+    /// Polls the feed and fills the inboxes. Returns `Ok` once no watcher is left, or the feed has lost
+    /// changes to compaction.
     async fn follow_changes(&self, scope: FeedScope, dispatcher: &WatchDispatcher) -> Result<()> {
         let replicas = &self.requests.router.storage.replicas;
         let mut confirmed_at = Instant::now();
@@ -366,6 +381,7 @@ impl Watches {
         // each of its watchers first catches up to a later moment.
         dispatcher.begin(feed.position(), confirmed_at);
 
+        // If set, decides whether the next read confirms, regardless of the interval.
         let mut confirms_next = None;
         loop {
             let started = Instant::now();

@@ -29,7 +29,8 @@ pub(super) enum FeedScope {
 #[derive(Debug, Clone, Default)]
 pub(super) struct FeedPosition {
     pub(super) cursor: WatchCursor,
-    /// In the feed of one group, that group and the revision up to which its changes are complete.
+    /// In the feed of one group, that group and the revision (the value of its change counter) up to which
+    /// its changes are complete.
     pub(super) reached: Option<(GroupId, Revision)>,
 }
 

@@ -1,7 +1,8 @@
 //! Reads the past changes of one key, so that a watcher of that key can catch up from its cursor. It reads
 //! only the groups that have owned the key since then.
 //!
-//! When slots migrate, the destination's change feed records the source group. These records lead from the
+//! When slots migrate, the destination's change feed records the source group, and the *revision* (the
+//! value of the source's change counter) at which the source released them. These records lead from the
 //! key's present owner back to its owner at the cursor.
 
 use quorate_api::error::Result;
@@ -21,6 +22,7 @@ pub(super) struct KeyHistory {
     key: WatchedKeys,
     owner: GroupId,
     pub(super) end: ChangePosition,
+    /// The revision of `owner` at `end`.
     revision: Revision,
     /// A group whose changes the watcher has received up to a revision. That group may have been removed.
     reached: Option<(GroupId, Revision)>,

@@ -31,10 +31,14 @@ const LAST: u32 = u32::MAX;
 /// The events of one group that this node has not published.
 #[derive(Default)]
 struct GroupEvents {
+    /// The events of each log entry, and when this task received them. If an entry's `events` are `None`,
+    /// they were lost because the node's queue was full.
     entries: VecDeque<(EntryEvents, Instant)>,
     bytes: usize,
     /// The position of the last notification before `entries`.
     previous: KeyEventPosition,
+    /// Whether this node led the group in the previous iteration. A new leader sends a batch even without
+    /// events, from whose position the nodes notice missed ones.
     was_leader: bool,
 }
 
@@ -110,6 +114,8 @@ impl GroupEvents {
 struct Publisher<'a> {
     metadata: &'a ClusterMetadata,
     subscribers: &'a dyn RedisCommands,
+    /// The node's queue of new events. Once it is half full (`is_filling`), subscribers no longer delay
+    /// them.
     feed: &'a KeyEventFeed,
     /// The time after which slow subscribers no longer delay the events.
     pause_until: Instant,
@@ -168,6 +174,8 @@ impl Publisher<'_> {
 }
 
 impl ClusterMetadata {
+    /// Returns whether an event's class is enabled, with `K` (keyspace channels) or `E` (keyevent
+    /// channels), as in Redis's `notify-keyspace-events`.
     fn publishes(&self, event: &KeyEvent) -> bool {
         let events = self.key_events_of(event.key.namespace());
         events.has(event.class.letter()) && (events.has('K') || events.has('E'))

@@ -50,6 +50,7 @@ struct UnorderedPage {
     changes: VecDeque<PositionedChange>,
     end: ChangePosition,
     revision: Revision,
+    /// Whether all changes have been merged, and the cursor has moved to `end`.
     is_done: bool,
 }
 
@@ -63,6 +64,7 @@ impl ChangeMerger {
         SlotOwnership::covers(&self.ownership, &SlotSet::all())
     }
 
+    /// Returns a merger whose cursor is at the current end of every group's changes.
     pub(super) async fn from_now(requests: &Requests, deadline: Instant) -> Result<Self> {
         let mut follower = Self::new(WatchCursor::new(&requests.router.require_metadata()?.cluster_id));
         let keys = &WatchedKeys::Prefix(Vec::new());
@@ -88,6 +90,8 @@ impl ChangeMerger {
         Ok(pages.and_then(|pages| self.merge(pages)))
     }
 
+    /// Reads a page from each group, after the position that `after` returns, or an empty page at the
+    /// group's end if that is `None`. Returns `None` if some changes have been compacted.
     async fn pages(
         &mut self,
         requests: &Requests,

@@ -64,7 +64,8 @@ pub struct DeliveredChange {
     pub entry: Option<Box<Entry>>,
     /// Whether the entry was left out because its value is large. The watcher must read it.
     pub is_large: bool,
-    /// The group time at which the entry was read, ms.
+    /// The time of the group's replicated clock at which the entry was read, in ms, or 0 if it was not
+    /// read.
     pub time_ms: u64,
 }
 
@@ -129,7 +130,8 @@ pub struct Watcher {
     watch: WatchSpec,
     /// The position of the last delivered event. `None` before the watch has started.
     cursor: Option<WatchCursor>,
-    /// For a single key, the last group that the watcher followed, and the revision that it reached there.
+    /// For a single key, the last group that the watcher followed, and the revision (the value of the
+    /// group's change counter) that it reached there.
     reached: Option<(GroupId, Revision)>,
     phase: WatchPhase,
     /// Change batches whose values must still be read, and how many changes of the first are done.
@@ -148,9 +150,11 @@ pub struct Watcher {
 }
 
 enum WatchPhase {
+    /// The watcher has no inbox: it has not started, or its inbox was closed.
     New,
     /// The watcher reads past changes up to this cursor, where its queue of live changes starts.
     CatchingUp(Subscription, WatchCursor, History),
+    /// The watcher takes its changes from its inbox.
     Live(Subscription),
 }
 
@@ -406,6 +410,9 @@ impl Watcher {
         Ok(())
     }
 
+    /// Does the next step of the current phase. In the live phase, only the dispatcher knows the position
+    /// after the batches, but asking it takes a lock that all watchers share. The watcher therefore asks
+    /// only when progress is due or it is not in step.
     async fn advance(&mut self) {
         match &self.phase {
             WatchPhase::New => self.join().await,
@@ -506,6 +513,8 @@ impl Watcher {
             key_history = Some(History::Key(history));
         }
         let cursor = self.cursor.get_or_insert_with(|| start.clone());
+
+        // A cursor from another cluster means nothing here, so the watch starts anew with a reset.
         if !cursor.is_same_cluster(&start) {
             cursor.clone_from(&start);
             self.has_missed = true;
