@@ -57,6 +57,7 @@ pub(super) fn one_of<T, const N: usize>(arg: &[u8], keywords: [(&str, T); N]) ->
     keywords.into_iter().find(|(keyword, _)| is_keyword(arg, keyword)).map(|(_, meaning)| meaning)
 }
 
+/// Returns the stored key for an argument: its name within the selected namespace (Redis database).
 pub(super) fn key(context: &Context, arg: &[u8]) -> Result<Key, Value> {
     Key::new(context.namespace, arg).map_err(Value::err)
 }
@@ -94,11 +95,13 @@ pub(super) fn integer_in(arg: &[u8], range: RangeInclusive<u64>) -> Result<u64, 
 /// # Errors
 /// Redis's error reply if the argument is not an integer, or does not fit.
 pub fn small_integer(arg: &[u8]) -> Result<i32, Value> {
+    // The word "be" is missing in Redis's message too.
     i32::try_from(integer(arg)?).map_err(|_| {
         Value::err(format_args!("value is out of range, value must between {} and {}", i32::MIN, i32::MAX))
     })
 }
 
+/// Plans a read of one string key. A collection gives `WRONGTYPE`.
 pub(super) fn read_one(key: Key, to_reply: impl FnOnce(Option<Entry>) -> Value + Send + 'static) -> Plan {
     let string_reply = |_: &Context, entry: Option<Entry>, _| match entry {
         Some(entry) if is_collection(&entry) => rejected(&Rejection::WrongType),
@@ -139,7 +142,7 @@ pub(super) fn is_collection(entry: &Entry) -> bool {
     matches!(entry.content, Content::Collection(_))
 }
 
-/// Plans a read of one key's metadata, without its value.
+/// Plans a read of one key's metadata, without its value. `to_reply` is as for `read_part`.
 pub(super) fn read_metadata(
     key: Key,
     to_reply: impl FnOnce(&Context, Option<Entry>, u64) -> Value + Send + 'static,
@@ -147,7 +150,8 @@ pub(super) fn read_metadata(
     read_part(key, ValuePart::Metadata, to_reply)
 }
 
-/// Plans a read of a part of one key. `to_reply` receives the entry and the group time.
+/// Plans a read of a part of one key. `to_reply` receives the entry, and the time of the read in ms of
+/// group time (the replicated clock of the key's group, on which expiry times are measured).
 pub(super) fn read_part(
     key: Key,
     part: ValuePart,
@@ -160,6 +164,7 @@ pub(super) fn read_part(
     Plan::Read { reads: Few::from([(key, part)]), builder }
 }
 
+/// Like `read_one`, with the reply `absent` if the key does not exist.
 pub(super) fn read_value(
     key: Key,
     absent: Value,
@@ -176,6 +181,7 @@ pub(super) fn write_one(command: Command, to_reply: impl FnOnce(Reply) -> Value 
     Plan::Write { commands: Few::from([command]), builder }
 }
 
+/// Converts a reply of the state machine for which the planner has no case of its own.
 pub(super) fn fallback_reply(reply: Reply) -> Value {
     match reply {
         Reply::Rejected(rejection) => rejected(&rejection),
@@ -183,6 +189,7 @@ pub(super) fn fallback_reply(reply: Reply) -> Value {
     }
 }
 
+/// Returns the Redis error for a command that the state machine has rejected.
 pub(super) fn rejected(rejection: &Rejection) -> Value {
     match rejection {
         Rejection::Missing => Value::err("no such key"),

@@ -25,7 +25,8 @@ pub(super) fn read_string_then(
 }
 
 /// Adds the condition that the key is not a collection, unless the command already has a condition. The
-/// command needs this condition of its own, because nothing else checks the type inside `MULTI`.
+/// command needs this condition of its own, because nothing else checks the type inside `MULTI`. Only
+/// `Set`, `Delete` and `Persist` get it; other commands are returned unchanged.
 fn require_string(mut command: Command) -> Command {
     let condition = match &mut command {
         Command::Set(set) => &mut set.condition,

@@ -25,6 +25,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| bitfield(context, args, false)),
 ];
 
+/// Parses a type such as `i16` and an offset in bits. The offset `#N` means N times the field's width. The
+/// field must begin within the first `bytes_max` bytes.
 fn parse_field(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<BitField, Value> {
     let wrong_kind = || {
         Value::err(
@@ -85,6 +87,9 @@ fn parse_ops(context: &Context, mut rest: &[Bytes]) -> Result<Vec<FieldOp>, Valu
 fn bitfield(context: &Context, args: &[Bytes], may_write: bool) -> PlanResult {
     let ([name], rest) = at_least(args)?;
     let ops = parse_ops(context, rest)?;
+
+    // The string length, in bytes, that the writes need. `GET` needs none, so 0 means that nothing is
+    // written.
     let len = ops.iter().map(FieldOp::needed_len).max().unwrap_or(0);
     if len == 0 {
         let read_fields = move |value: &[u8]| {

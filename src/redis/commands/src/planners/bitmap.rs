@@ -102,6 +102,8 @@ fn count_ones(value: &[u8], bits: Range<usize>) -> usize {
     let first = bits.start / 8;
     let last = (bits.end - 1) / 8;
     let all: usize = value[first..=last].iter().map(|byte| byte.count_ones() as usize).sum();
+
+    // The bits of the first and the last byte that lie outside the range.
     let before = value[first] & !(0xff >> (bits.start % 8));
     let after = value[last] & (0x7f >> ((bits.end - 1) % 8));
     all - (before.count_ones() + after.count_ones()) as usize
@@ -177,6 +179,7 @@ fn bitop(context: &Context, args: &[Bytes]) -> PlanResult {
     let len_max = context.value_bytes_max as u64;
     Ok(write_one(Command::BitOp(BitOp { operator, to, from, len_max }), |reply| match reply {
         Reply::Written(written) => Value::count(written.len),
+        // An empty result deletes the target.
         Reply::Deleted { .. } => Value::Int(0),
         reply => fallback_reply(reply),
     }))

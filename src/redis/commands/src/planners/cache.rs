@@ -65,10 +65,15 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 /// The options of a command. `FILL` is a duration for `CACHE.GET`, and a fill token for the others.
 #[derive(Debug, Default)]
 struct Options {
+    /// The duration of the fill lease in ms (`CACHE.GET`), or the fill token.
     fill: Option<u64>,
+    /// How long to wait while another client has the fill lease.
     wait_ms: Option<u64>,
+    /// A value that is this close to its expiry time is fetched again.
     refresh_ms: Option<u64>,
+    /// The TTL of the value, or of the record that there is none.
     px_ms: Option<u64>,
+    /// Labels by which the key can later be invalidated together with others.
     tags: Option<Tags>,
 }
 
@@ -167,6 +172,8 @@ fn release(context: &Context, args: &[Bytes]) -> PlanResult {
     renew_for(context, name, token, 0)
 }
 
+/// Plans a restart of a fill lease's TTL. A TTL of 0 releases the lease. The state machine answers
+/// `VersionMismatch` if the lease has already ended.
 fn renew_for(context: &Context, name: &Bytes, token: &Bytes, ttl_ms: u64) -> PlanResult {
     let renew = RenewFillLease::new(key(context, name)?, integer_in(token, 0..=u64::MAX)?, ttl_ms);
     Ok(write_one(Command::RenewFillLease(renew), |reply| match reply {
@@ -176,6 +183,8 @@ fn renew_for(context: &Context, name: &Bytes, token: &Bytes, ttl_ms: u64) -> Pla
     }))
 }
 
+/// Returns `OK`, or null if nothing was stored: the fill lease has ended (`VersionMismatch`), or a tag of
+/// the value was invalidated since the token was issued (`Deleted`).
 fn ok_unless_changed(reply: Reply) -> Value {
     match reply {
         Reply::Written(_) => Value::OK,
@@ -184,6 +193,8 @@ fn ok_unless_changed(reply: Reply) -> Value {
     }
 }
 
+/// Plans `CACHE.ONCE name command …`, where `name` is the idempotency key. The state machine stores the
+/// command's reply under it, and a retry gets that reply instead of executing the command again.
 fn once(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name, command_name], arguments) = at_least(args)?;
     if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&name.len()) {
@@ -220,6 +231,8 @@ fn once(context: &Context, args: &[Bytes]) -> PlanResult {
         {
             return error.into();
         }
+
+        // A stored reply is converted with the time of the original execution, not that of the retry.
         let time_ms = stored_at.map_or(time_ms, |(_, time_ms)| time_ms);
         builder.build(context, Few::from([Applied { reply, time_ms }]))
     });

@@ -33,6 +33,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
     let [name] = exactly(args)?;
     let key = key(context, name)?;
+
+    // The expiry times of hash fields are stored in group time (the replicated clock of the key's group),
+    // but the payload has Unix times. The second read gives the offset between the two.
     let reads = [(key.clone(), ValuePart::Full), (key, ValuePart::UnixTime)].into_iter().collect();
     let builder = ReadReplyBuilder::new(|_, found| {
         let [full, others @ ..] = found else { return unexpected_reply() };
@@ -55,6 +58,7 @@ fn dump(context: &Context, args: &[Bytes]) -> PlanResult {
 struct RestoreOptions {
     replaces: bool,
     is_absolute: bool,
+    /// `IDLETIME` and `FREQ` are ignored, and only tracked because they exclude each other.
     has_idle_time: bool,
     has_frequency: bool,
 }
@@ -128,6 +132,8 @@ fn set_with_unix_field_expiry_times(mut set: Set) -> Result<Command, Value> {
     )))
 }
 
+/// Converts the reply to the write. `Deleted` means that the expiry time had already passed, and
+/// `VersionMismatch` that the key exists. In a transaction, the first reply is that of the `Set`.
 fn restore_reply(reply: Reply) -> Value {
     match reply {
         Reply::Written(_) | Reply::Deleted { .. } => Value::OK,

@@ -15,8 +15,11 @@ use crate::protocol::Value;
 /// The unit and origin of an expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExpiryFormat {
+    /// TTL in seconds.
     Ex,
+    /// TTL in milliseconds.
     Px,
+    /// Unix timestamp in seconds.
     ExAt,
     /// Unix timestamp in milliseconds.
     PxAt,
@@ -73,7 +76,8 @@ pub(super) enum ExpiryTime {
 }
 
 impl ExpiryTime {
-    /// Returns the expiry of a write.
+    /// Returns the expiry of a write. A TTL is subject to jitter: a namespace (Redis database) can be
+    /// configured to shorten TTLs, so that keys that are written together do not all expire together.
     pub(super) fn of_write(self) -> Expiry {
         match self {
             Self::AfterMs(ttl_ms) => Expiry::JitteredMs(ttl_ms),

@@ -98,6 +98,7 @@ impl Glob {
 
     /// Returns whether the pattern is known to match every text that starts with `prefix`.
     pub fn matches_all_with(&self, prefix: &[u8]) -> bool {
+        // A pattern that ends with a star accepts anything after a text that it matches.
         matches!(&self.segments[..], [_, .., last] if last.len == 0) && self.matches(prefix)
     }
 

@@ -26,7 +26,10 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(pfmerge),
 ];
 
+/// Estimates the number of distinct elements. Each register has the highest rank that it has seen: the
+/// position of the first set bit among `RANK_BITS` bits of an element's hash.
 fn estimate(registers: &Registers) -> u64 {
+    // The number of registers with each rank, from 0 (empty) to `RANK_BITS + 1` (saturated).
     let mut counts = [0.0; RANK_BITS as usize + 2];
     for &register in registers.ranks() {
         counts[usize::from(register).min(RANK_BITS as usize + 1)] += 1.0;
@@ -76,6 +79,7 @@ fn pfadd(context: &Context, args: &[Bytes]) -> PlanResult {
     let add = PfAdd::new(key(context, name)?, elements, context.value_bytes_max as u64);
     Ok(write_one(Command::PfAdd(add), |reply| match reply {
         Reply::Written(_) => Value::Int(1),
+        // The state machine replies with a length if no register changed.
         Reply::Length(_) => Value::Int(0),
         reply => fallback_reply(reply),
     }))

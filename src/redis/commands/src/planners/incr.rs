@@ -55,6 +55,8 @@ fn decrby(context: &Context, args: &[Bytes]) -> PlanResult {
 fn add(context: &Context, name: &[u8], by: i64) -> PlanResult {
     let key = key(context, name)?;
     let condition = Condition::None;
+
+    // `init` is the number that a missing key counts as.
     let command = Command::Incr(Incr { key, by, init: Some(0), ttl_ms: None, condition });
     Ok(write_one(command, |reply| match reply {
         Reply::Written(written) => {

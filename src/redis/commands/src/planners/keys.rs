@@ -49,7 +49,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(copy),
 ];
 
-/// Plans `DEL` and `UNLINK`, which are identical here. Each key is a separate store command.
+/// Plans `DEL` and `UNLINK`, which are identical here. Each key is a separate command of the state machine.
 pub(super) fn del(context: &Context, args: &[Bytes]) -> PlanResult {
     let delete = |key| Command::Delete(Delete { key, condition: Condition::None });
     let commands: Few<Command> = storable_keys(context, args).into_iter().map(delete).collect();
@@ -155,6 +155,7 @@ fn written_flag(reply: Reply) -> Value {
     }
 }
 
+/// Parses a database number. Each Redis database is the namespace with that id.
 fn database(context: &Context, arg: &[u8]) -> Result<NamespaceId, Value> {
     let number = NamespaceId::try_from(small_integer(arg)?).ok().filter(|number| *number < context.databases);
     number.ok_or_else(|| Value::err("DB index is out of range"))

@@ -1,5 +1,5 @@
-//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`: commands on the whole keyspace of a
-//! namespace.
+//! `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`: commands on all keys of a namespace (a
+//! Redis database), or of all namespaces for `FLUSHALL`.
 //!
 //! This module plans them and builds their replies. The executor queries the groups.
 
@@ -21,6 +21,7 @@ Spec::new("server", "flushdb", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N
 Spec::new("server", "flushall", -1, WRITE, KeyPositions::NONE).docs("1.0.0", "O(N) for N groups", "Delete every key of every database.").differs("Runs on one group after another. In MULTI or a script, deletes at most 65,536 keys and 64 MiB. On the cluster port, covers only the slots that this node leads.").planned_by(|_, args| flush(KeyspaceOp::FlushAll, args)),
 ];
 
+/// The `COUNT` of a scan that gives none, as in Redis.
 pub(super) const SCAN_COUNT_DEFAULT: usize = 10;
 
 fn scan(_: &Context, args: &[Bytes]) -> PlanResult {

@@ -22,9 +22,12 @@ pub(super) const COMMANDS: &[DataCommand] = &[Spec::new("string", "lcs", -3, REA
 /// The options of `LCS`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct LcsOptions {
+    /// `LEN`: reply with the length only.
     len: bool,
+    /// `IDX`: reply with the positions of the matches, and the length.
     idx: bool,
     match_len_min: usize,
+    /// `WITHMATCHLEN`: add the length of each match to its positions.
     with_len: bool,
 }
 
@@ -93,10 +96,13 @@ fn to_value(a: &[u8], b: &[u8], options: LcsOptions) -> Value {
 struct LcsTable<'a> {
     a: &'a [u8],
     b: &'a [u8],
+    /// The length for the first `i` bytes of `a` and `j` bytes of `b`, in row `i` and column `j`, row by
+    /// row.
     lens: Vec<u32>,
 }
 
-/// A run of the subsequence that is contiguous in both values.
+/// A run of the subsequence that is contiguous in both values. `a` and `b` are the offsets at which it
+/// starts.
 struct LcsMatch {
     a: usize,
     b: usize,

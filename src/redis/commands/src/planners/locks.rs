@@ -1,4 +1,5 @@
-//! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fencing tokens, like `/v1/locks` over HTTP.
+//! `LOCK.ACQUIRE` and `LOCK.RELEASE`: locks with fencing tokens, like `/v1/locks` over HTTP. A fencing
+//! token is a number that grows with each new holder, so that a resource can refuse an earlier one.
 //!
 //! The command specs declare the lock's name as the key, so that cluster clients can route the commands.
 //! The lock is really stored under its name with a prefix, and permissions are checked for that prefixed
@@ -52,6 +53,8 @@ fn acquire(context: &Context, args: &[Bytes]) -> PlanResult {
         Reply::Written(Written { value: Some(value), .. }) => {
             LockValue::parse(&value).map_or_else(Value::err, |lock| Value::count(lock.fence))
         }
+
+        // Another owner has the lock.
         Reply::Found(_) => Value::Null,
         other => fallback_reply(other),
     }))

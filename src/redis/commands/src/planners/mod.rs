@@ -62,7 +62,8 @@ pub fn commands() -> impl Iterator<Item = &'static DataCommand> {
     FAMILIES.iter().chain(collections::FAMILIES).copied().flatten()
 }
 
-/// Looks up a command that a multi-step command may call, including internal ones.
+/// Looks up a command that a multi-step command may call, including internal ones. A multi-step command,
+/// such as `SORT`, is implemented as a sequence of other commands.
 pub fn find_step(name: &str) -> Option<&'static DataCommand> {
     collections::find_step(name).or_else(|| find(name.as_bytes()))
 }

@@ -53,6 +53,8 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
         rest.split_at_checked(2 * count).ok_or_else(|| Value::err("wrong number of key-value pairs"))?;
 
     let options = SetOptions::parse(options)?;
+
+    // `GET`, `IFEQ` and `IFNE` (`only`) are options of `SET` alone.
     if options.get || options.only.is_some() {
         return Err(syntax_error());
     }
@@ -60,8 +62,9 @@ fn msetex(context: &Context, args: &[Bytes]) -> PlanResult {
     let condition = options.condition;
 
     // Each write repeats the condition, although the transaction checks it too. A conditional write gets no
-    // TTL jitter, so `NX` can create a lock with an exact TTL, as in `SET`. A second write of the same key
-    // would fail the condition, so only the last value of each key is written.
+    // TTL jitter (a configurable shortening that spreads expiry times), so `NX` can create a lock with an
+    // exact TTL, as in `SET`. A second write of the same key would fail the condition, so only the last
+    // value of each key is written.
     let mut seen = BTreeSet::new();
     let mut commands = Vec::new();
     for [name, bytes] in pairs.as_chunks::<2>().0.iter().rev() {
@@ -101,6 +104,8 @@ fn pairs(context: &Context, args: &[Bytes], command: &str) -> Result<Vec<Command
     Ok(commands)
 }
 
+/// Returns `success` unless a write failed. `Deleted` means that the expiry time had already passed, and
+/// `Done` that the write was acknowledged before it was applied (asynchronous replication).
 fn all_set(reply: Reply, success: Value) -> Value {
     match reply {
         Reply::Written(_) | Reply::Deleted { .. } | Reply::Done => success,

@@ -55,6 +55,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 /// The options of `SET`, which follow the key and the value. `MSETEX` has some of them.
 #[derive(Debug, Default)]
 pub(super) struct SetOptions {
+    /// `NX` or `XX`.
     pub(super) condition: Condition,
     /// `IFEQ` or `IFNE`.
     pub(super) only: Option<ValueCondition>,
@@ -136,7 +137,7 @@ fn set(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(write_one(command, set_reply))
 }
 
-/// Converts the store's reply to a `SET` without the `GET` option.
+/// Converts the state machine's reply to a `SET` without the `GET` option.
 fn set_reply(reply: Reply) -> Value {
     conditional_reply(reply, Value::OK, Value::Null)
 }
@@ -165,15 +166,15 @@ fn getset(context: &Context, args: &[Bytes]) -> PlanResult {
     }))
 }
 
-/// Builds the store command for a write.
+/// Builds the state machine's command for a write.
 pub(super) fn write_command(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
     Command::Set(Set { key, value, content: Content::Octets, expiry, condition })
 }
 
 /// Like [`write_command`], for a write that depends on the current value.
 fn compare_command(key: Key, value: Bytes, expiry: Expiry, only: ValueCondition) -> Command {
-    // The write gets a condition, because any condition disables the namespace's TTL jitter. The key may be
-    // a lock, which needs its exact TTL.
+    // The write gets a condition, because any condition disables TTL jitter, a configurable shortening of
+    // TTLs that spreads expiry times. The key may be a lock, which needs its exact TTL.
     let set = Set { key, value, content: Content::Octets, expiry, condition: Condition::StringOrAbsent };
     Command::CompareAndSet(CompareAndSet { only, set: Box::new(set) })
 }
@@ -214,6 +215,8 @@ fn deleted_reply(reply: Reply) -> Value {
     }
 }
 
+/// Returns `written`, or `unmet` if the condition failed. `Deleted` means that the expiry time had already
+/// passed, and `Done` that the write was acknowledged before it was applied (asynchronous replication).
 fn conditional_reply(reply: Reply, written: Value, unmet: Value) -> Value {
     match reply {
         Reply::Written(_) | Reply::Deleted { .. } | Reply::Done => written,

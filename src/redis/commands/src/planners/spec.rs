@@ -61,10 +61,11 @@ pub enum Property {
     WritesAnyKey,
     /// The command may write to another database than the selected one.
     WritesOtherDatabase,
-    /// The command may write to the meta group.
+    /// The command may write to the meta group, the Raft group that stores the cluster's metadata, users
+    /// and loaded scripts.
     WritesMetaGroup,
-    /// The write may be acknowledged before it is applied, in a namespace whose replication mode is
-    /// `async`.
+    /// The write may be acknowledged before it is applied, in a namespace (Redis database) whose
+    /// replication mode is `async`.
     AsyncAck,
     /// If the namespace has a read-through loader, the command fetches missing keys from the origin
     /// database.
@@ -264,10 +265,13 @@ pub struct DataCommand {
     planning: Planning,
 }
 
-/// How the arguments of a data command become a plan.
+/// How the arguments of a data command become a plan: the reads or writes of the state machine that the
+/// command needs, with a function that builds its reply.
 #[derive(Debug, Clone, Copy)]
 enum Planning {
+    /// This function translates the arguments.
     Planner(Planner),
+    /// The arguments go unchanged to this command of the state machine.
     Stored(&'static CollectionCommand),
 }
 

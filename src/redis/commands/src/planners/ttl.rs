@@ -30,7 +30,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(persist),
 ];
 
+/// Redis's reply for a key that does not exist.
 const ABSENT: i64 = -2;
+/// Redis's reply for a key without an expiry time.
 const NEVER: i64 = -1;
 
 fn ttl(context: &Context, args: &[Bytes]) -> PlanResult {
@@ -69,6 +71,9 @@ fn plan_expiry_time(
     Ok(read_part(key(context, name)?, part, move |_, entry, time_ms| {
         let Some(entry) = entry else { return Value::Int(ABSENT) };
         let Some(expiry_time) = entry.expiry_time else { return Value::Int(NEVER) };
+
+        // `expiry_time` and `time_ms`, the time of the read, are in group time (the replicated clock of the
+        // key's group). Reading `ValuePart::UnixTime` also gives the offset from that clock to Unix time.
         let ms = match origin {
             TimeOrigin::Now => Some(expiry_time.saturating_sub(time_ms)),
             TimeOrigin::UnixEpoch => {

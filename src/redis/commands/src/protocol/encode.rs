@@ -93,6 +93,8 @@ pub struct PieceEncoder {
     pending: Vec<Pending>,
 }
 
+/// What remains to be encoded. `Raw` bytes are copied to the output as they are. `Values` and `Pairs` are
+/// the rest of an aggregate whose header has been written. If `is_nested`, each pair is written as an array.
 #[derive(Debug)]
 enum Pending {
     Raw(Bytes),
@@ -165,6 +167,8 @@ impl PieceEncoder {
         }
     }
 
+    /// Starts to encode `value`, and queues what remains: the elements of an aggregate, or the bytes of a
+    /// string that is longer than `piece_bytes`.
     fn begin(&mut self, out: &mut BytesMut, value: Value, piece_bytes: usize) {
         let total = match &value {
             Value::Array(values) | Value::Set(values) => Some(values.len()),

@@ -126,7 +126,8 @@ impl Value {
         size_of::<Self>() + within
     }
 
-    /// Charges every scalar in the value to a budget. Shared bytes count each time, as they do on the wire.
+    /// Charges every scalar in the value, except doubles, to a budget that limits the size of a reply.
+    /// Shared bytes count each time, as they do on the wire.
     ///
     /// # Errors
     /// If the budget is exceeded.

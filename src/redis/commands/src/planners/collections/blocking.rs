@@ -76,6 +76,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 
 /// Returns the timeout of a blocking command, or `None` if it does not block. Zero means no timeout.
 pub fn block_timeout(spec: &Spec, args: &[Bytes]) -> Option<Duration> {
+    // The key positions identify the command's syntax: `XREAD` and `XREADGROUP` have a `BLOCK` option,
+    // `BLMPOP` and `BZMPOP` have the timeout first, and the others have it last.
     match spec.keys {
         _ if !spec.flags.contains(&BLOCKING) => None,
         KeyPositions::STREAMS | KeyPositions::STREAMS_OF_GROUP => streams::block_timeout(args),

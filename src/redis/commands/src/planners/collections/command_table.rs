@@ -1,6 +1,15 @@
-//! The rows of the command table for the hash, list, set and sorted set commands that need no planner. The
-//! state machine has a command of the same name for each, which gets the arguments unchanged. `row.rs`
-//! explains the columns.
+//! The rows of the command table for the hash, list, set and sorted set commands that need no planner (a
+//! function that translates the arguments). The state machine has a command of the same name for each,
+//! which gets the arguments unchanged.
+//!
+//! The columns of `Row::new` are:
+//! - The documentation group and the name.
+//! - The arity, which counts the name. A negative number is a minimum.
+//! - The cost: `Fast` is Redis's flag `fast`, `Range` is a read whose cost is proportional to its reply,
+//!   and `Slow` is anything else.
+//! - Redis's key flags: whether the command returns (`ACCESS`), adds, overwrites or removes data.
+//! - Whether the same data gives the same reply: always (`Stable`), apart from the order (`Unordered`),
+//!   or not (`Varying`).
 //!
 //! rustfmt skips the tables, because it would spread each row over five lines.
 

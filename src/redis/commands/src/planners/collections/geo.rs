@@ -47,7 +47,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         .planned_by(|context, args| georadius(context, "georadiusbymember_ro", args)),
 ];
 
-/// The internal search step shared by the geo commands. Clients cannot call it.
+/// The internal search command shared by the geo commands. Clients cannot call it. Its arguments are the
+/// key, the name of the Redis command whose syntax applies, and that command's other arguments.
 pub(super) const STEPS: &[DataCommand] =
     &[Row::new("geo", "geoquery", -3, Slow, &[ACCESS], Stable).docs("", SEARCH, "Search an area.")];
 
@@ -73,6 +74,8 @@ fn geoadd(context: &Context, args: &[Bytes]) -> PlanResult {
 fn georadius(context: &Context, name: &'static str, args: &[Bytes]) -> PlanResult {
     let ([key], arguments) = at_least(args)?;
     let search = [&[key.clone(), Bytes::from_static(name.as_bytes())], arguments].concat();
+
+    // The options follow `member radius unit`, or `longitude latitude radius unit`.
     let positional = if name.starts_with("georadiusbymember") { 3 } else { 4 };
     let mut options = arguments.get(positional..).unwrap_or_default();
     let mut target = None;

@@ -120,6 +120,8 @@ fn parse_hexpire_options(mut options: &[Bytes]) -> Result<(&'static str, &[Bytes
     }
 }
 
+/// Plans `HGETEX`. The store's command takes an expiry and the fields. The expiry is a time (see
+/// `parse_expiry`), `keep` to leave it unchanged, or `persist` to remove it.
 fn hgetex(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], options) = at_least(args)?;
     let arguments = Options::parse(context, options, false)
@@ -127,6 +129,8 @@ fn hgetex(context: &Context, args: &[Bytes]) -> PlanResult {
     plan_parsed("hgetex", context, name, arguments)
 }
 
+/// Plans `HSETEX`. The store's command takes an expiry as for `hgetex`, a condition (`fnx`, `fxx` or
+/// `always`), and the fields with their values.
 fn hsetex(context: &Context, args: &[Bytes]) -> PlanResult {
     let ([name], options) = at_least(args)?;
     let Options { expiry, condition, fields } = Options::parse(context, options, true)?;
@@ -144,6 +148,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
+    /// Parses the options of `HSETEX` if `is_set`, and otherwise those of `HGETEX`.
     fn parse(context: &Context, mut options: &'a [Bytes], is_set: bool) -> Result<Self, Value> {
         let (command, keyword, meaning) =
             if is_set { ("hsetex", "KEEPTTL", "keep") } else { ("hgetex", "PERSIST", "persist") };
@@ -211,6 +216,10 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
 
     let builder = ReadReplyBuilder::new(move |_, found| {
         let Some((found, others)) = found.split_first_mut() else { return unexpected_reply() };
+
+        // The store's `hdeadlines` returns expiry times in group time (the replicated clock of the key's
+        // group). Adding the offset gives a Unix time if the second read was made, and otherwise the time
+        // that is left.
         let unix_offset_ms = others.first().and_then(|found| found.entry.as_ref()?.unix_offset_ms());
         let offset_ms = unix_offset_ms.unwrap_or(-found.time_ms.cast_signed());
         let reply = match found.entry.take() {
@@ -218,6 +227,7 @@ fn httl(context: &Context, args: &[Bytes], origin: TimeOrigin, in_unit: fn(u64) 
             None => call.execute_read(None, &mut ReplyBudget::default()).ok(),
         };
 
+        // A negative number is Redis's code for a field that is missing or never expires.
         let convert = |expiry_time: i64| match u64::try_from(expiry_time) {
             Ok(expiry_time) => Value::Int(in_unit(expiry_time.saturating_add_signed(offset_ms)) as i64),
             Err(_) => Value::Int(expiry_time),

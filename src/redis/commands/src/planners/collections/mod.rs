@@ -63,6 +63,7 @@ pub fn last_id(context: &Context, key: &Bytes) -> PlanResult {
     plan("xlast", context, std::slice::from_ref(key))
 }
 
+/// Plans the store's collection command `name`. `args` is the key, followed by the command's arguments.
 fn plan(name: &str, context: &Context, args: &[Bytes]) -> PlanResult {
     plan_stored(CollectionCommand::find(name.as_bytes()).ok_or_else(unexpected_reply)?, context, args)
 }
@@ -76,6 +77,8 @@ pub(super) fn plan_stored(
     let mut arguments: Vec<Bytes> =
         arguments.iter().map(|arg| value(context, arg)).collect::<Result<_, _>>()?;
     let key = key(context, name_of_key)?;
+
+    // The store must be deterministic, so a random seed or the wall clock is passed as a last argument.
     if let Some(implicit) = command.implicit_argument {
         let number = match implicit {
             ImplicitArgument::Seed => context.seed,
@@ -105,6 +108,8 @@ pub(super) fn call(name: &str, arguments: Vec<Bytes>) -> Result<CollectionCall, 
     CollectionCall::new(command, arguments).map_err(|rejection| rejected(&rejection))
 }
 
+/// Plans a read that the key's group answers by executing `call`. For a missing key, the call is executed
+/// here instead, on no collection.
 fn plan_read(
     key: Key,
     call: CollectionCall,

@@ -60,6 +60,8 @@ fn plan_move(context: &Context, [source, target]: [&Bytes; 2], pop: &str, push: 
     let builder = WriteReplyBuilder::new(|_, mut applied| {
         applied.pop().map_or_else(unexpected_reply, |one| write_reply(one.reply))
     });
+
+    // `Plan::Pop` tries its keys in order, here only one. Its second field is the reply if all are empty.
     Ok(Plan::Pop(Few::from([PopPlan { command: Command::MoveElement(moved), builder }]), Value::Null))
 }
 

@@ -21,15 +21,18 @@ pub(super) const DELETE: &str = "delete";
 pub(super) enum Cost {
     /// Redis flags the command as `fast`.
     Fast,
-    /// See [`Property::RangeRead`].
+    /// A read whose cost is proportional to its reply. See [`Property::RangeRead`].
     Range,
     Slow,
 }
 
 /// Whether the same data always gives the same reply, according to Redis's command tips.
 pub(super) enum Output {
+    /// The reply is always the same.
     Stable,
+    /// The reply has the same elements, in any order.
     Unordered,
+    /// The reply may differ, for example because it is random or depends on the time.
     Varying,
 }
 

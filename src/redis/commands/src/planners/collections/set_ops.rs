@@ -43,6 +43,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
 fn plan_read(context: &Context, args: &[Bytes], operation: SetOperation) -> PlanResult {
     read_sets(context, args, CollectionKind::Set, move |sets| {
         let mut members = Vec::new();
+
+        // The budget limits the size of the reply, in bytes.
         let mut budget = ReplyBudget::default();
         for (member, _) in Combination::new(operation).members(&sets) {
             if let Err(error) = budget.charge(member.len()) {
@@ -71,7 +73,7 @@ pub(super) fn count_common(sets: &[Collection], limit: usize) -> Value {
     Value::count(Combination::new(SetOperation::Intersection).members(sets).take(limit).count())
 }
 
-/// Parses the `LIMIT` option. 0 means no limit.
+/// Parses the `LIMIT` option. Returns `usize::MAX` if it is absent or 0, which means no limit.
 pub(super) fn parse_limit(options: &[Bytes]) -> Result<usize, Value> {
     let mut limit = 0;
     for option in options.chunks(2) {

@@ -83,6 +83,8 @@ impl SortOptions {
     }
 }
 
+/// Plans `SORT` as a sequence of other commands, because the keys that `BY` and `GET` name depend on the
+/// elements. `call` executes one such command, and their effects are applied atomically.
 fn sort(args: &[Bytes], may_store: bool) -> PlanResult {
     let ([key], rest) = at_least(args)?;
     let key = key.clone();
@@ -216,7 +218,7 @@ fn lookup_pattern(
         return Ok(vec![None; elements.len()]);
     }
 
-    // Fetch all keys in one read.
+    // Fetch all keys in one read. With a hash field, the values are not used, and `HGET` reads each key.
     let Value::Array(values) = call("mget", valid)? else { return Err(syntax_error()) };
     let mut values = values.into_iter();
     let field = field.map(Bytes::copy_from_slice);

@@ -1,4 +1,7 @@
-//! Stream and consumer group commands.
+//! Stream and consumer group commands. They are implemented in the store (the replicated state machine),
+//! whose commands each work on one stream and take its key first. The functions here rearrange the
+//! arguments accordingly, and split `XREAD` and `XREADGROUP` by stream. "Group" means a consumer group in
+//! this file.
 
 use std::time::Duration;
 
@@ -168,6 +171,8 @@ fn subcommand(
     if !spec.accepts_arity(args.len() + 1) {
         return Err(arity_error(spec.name));
     }
+
+    // Only `HELP` has no key.
     let Some((key, rest)) = rest.split_first() else {
         return Ok(Plan::Immediate(Value::Array(help.iter().copied().map(Value::Simple).collect())));
     };
@@ -223,6 +228,7 @@ fn group_error(reply: Value, message: impl FnOnce() -> String) -> Value {
 struct StreamArguments {
     /// The consumer group and consumer names of `XREADGROUP`.
     group: Option<[Bytes; 2]>,
+    /// The maximum number of entries from each stream. 0 means no limit.
     count: i64,
     /// Whether parsing reached a `BLOCK` option, valid or not.
     has_block: bool,
@@ -298,6 +304,8 @@ pub(super) fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
     read.has_block
 }
 
+/// Returns the `BLOCK` timeout of `XREAD` or `XREADGROUP`. Both are parsed as `XREADGROUP`, which accepts
+/// all options of `XREAD`.
 pub(super) fn block_timeout(args: &[Bytes]) -> Option<Duration> {
     StreamArguments::from_args(args, true).ok()?.block
 }

@@ -89,6 +89,7 @@ impl CombineOptions {
     }
 }
 
+/// Parses a weight, and returns the bits of the `f64`, which is how `Combination` stores it.
 fn weight_bits(text: &Bytes) -> Result<u64, Value> {
     parse_double(text).map(f64::to_bits).ok_or_else(|| Value::err("weight value is not a float"))
 }

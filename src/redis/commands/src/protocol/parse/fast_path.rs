@@ -25,6 +25,8 @@ pub(super) fn take(buffer: &mut BytesMut, limits: &Limits) -> Option<Frame> {
     let mut bytes = 0;
     for _ in 0..count {
         let (len, start) = number(buffer, at, b'$')?;
+
+        // As in Redis and the general parser, the two bytes after an argument are skipped without a check.
         at = start + len + LINE_END;
         bytes += len;
         if at > buffer.len() || len > limits.bulk_bytes || bytes > limits.command_bytes {

@@ -3,7 +3,8 @@
 //! Guarantees:
 //!
 //! - The result does not depend on how the input is split into reads.
-//! - No byte of an incomplete command is scanned twice, and no input causes a panic.
+//! - Parsing resumes where the last read ended, instead of scanning the command again. No input causes a
+//!   panic.
 //! - A command that exceeds the [`Limits`] is discarded as it arrives.
 //!
 //! The rules and error texts are those of Redis 7 (`processMultibulkBuffer` and `processInlineBuffer` in
@@ -24,7 +25,9 @@ use crate::limits::{
 /// Arguments up to this length, in bytes, are copied out of the buffer while their command is incomplete.
 /// Otherwise each of them could keep another buffer alive.
 const COPIED_BYTES_MAX: usize = 512;
+/// A client may announce many arguments without sending them, so room is reserved for at most this many.
 const PREALLOCATED_ARGUMENTS_MAX: usize = 1024;
+/// The length of `\r\n`.
 const LINE_END: usize = 2;
 
 /// One command: its name and its arguments.
@@ -146,6 +149,7 @@ impl Limits {
 #[derive(Debug, Clone)]
 struct Multibulk {
     arguments: Frame,
+    /// The number of arguments that are not complete yet.
     remaining: usize,
     /// The bytes still needed for the next argument, including its line end. `None` until its length is
     /// parsed.
