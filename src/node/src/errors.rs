@@ -1,4 +1,4 @@
-//! Errors that several modules create, and changes to the *outcome* of an error. The outcome tells a client
+//! Errors that several modules create, and changes to the *outcome* of an error. The outcome states
 //! whether its failed write certainly had no effect (not applied) or may have had one (unknown).
 
 use quorate_api::error::{Error, ErrorKind, Result};

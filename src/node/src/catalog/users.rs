@@ -236,7 +236,7 @@ impl Users {
         Ok(record)
     }
 
-    /// Reads the registry linearizably, and tells the authenticator that it was current when the read
+    /// Reads the registry linearizably, and reports to the authenticator that it was current when the read
     /// began.
     async fn confirm(&self) -> Result<()> {
         let requested_ms = clock::boot_ms();

@@ -96,7 +96,7 @@ impl ScriptFrames {
             return self.router.call_unless_failed(node, rpc::SCRIPT, message, left(deadline)).await;
         }
 
-        // Join a frame that has room, or begin a new one. Only the script that begins a frame gets the
+        // Join a frame that is not full, or begin a new one. Only the script that begins a frame gets the
         // `execution`, with which it must send the frame.
         let (index, completion, execution) = self.frames.join(
             deadline,

@@ -411,7 +411,7 @@ impl Watcher {
     }
 
     /// Does the next step of the current phase. In the live phase, only the dispatcher knows the position
-    /// after the batches, but asking it takes a lock that all watchers share. The watcher therefore asks
+    /// after the batches, but reading it takes a lock that all watchers share. The watcher does so
     /// only when progress is due or it is not in step.
     async fn advance(&mut self) {
         match &self.phase {
