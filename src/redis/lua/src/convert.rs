@@ -80,6 +80,8 @@ pub(super) fn strings_to_lua(lua: &Lua, strings: &[Bytes]) -> mlua::Result<Optio
     Ok(Some(list))
 }
 
+/// Converts a command's reply for the script, by the rules of the RESP version that the script has
+/// selected.
 pub(super) fn to_lua(lua: &Lua, value: &Value, protocol: RespVersion) -> mlua::Result<LuaValue> {
     ReplyToLua { lua, is_resp3: protocol == RespVersion::Resp3, budget: ReplyBudget::default() }.value(value)
 }

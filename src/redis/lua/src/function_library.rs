@@ -90,6 +90,7 @@ pub(super) fn functions(
             )));
         }
         if !is_valid_name(&name.as_bytes()) {
+            // The message says "Library names" for a function too, as in Redis.
             return Err(registration_error(format_args!("ERR {INVALID_NAME}")));
         }
 

@@ -8,8 +8,10 @@
 //! The format and the instructions are those of Lua 5.1 (`ldump.c`, `lopcodes.h`). The input always comes
 //! from this process's own compiler.
 
+/// The length of the header of a Lua 5.1 binary chunk, which the main function follows.
 const HEADER_BYTES: usize = 12;
 
+// The opcodes that the analysis needs. Ranges such as `ADD..=CONCAT` include the opcodes in between.
 const MOVE: u32 = 0;
 const LOADK: u32 = 1;
 const GETUPVAL: u32 = 4;
@@ -30,11 +32,14 @@ const CLOSURE: u32 = 36;
 
 /// A compiled function, with the functions that it defines.
 struct Prototype {
+    /// The number of upvalues: the variables of enclosing functions that this function captures.
     upvalue_count: usize,
     code: Vec<Instruction>,
     children: Vec<Prototype>,
 }
 
+/// A decoded instruction. `a` is usually the target register, and the meaning of `b` and `c` depends on the
+/// opcode.
 struct Instruction {
     opcode: u32,
     a: usize,
@@ -53,6 +58,8 @@ impl Prototype {
     /// variable. These instructions follow the `CLOSURE` at index `at`.
     fn captures(&self, at: usize) -> (&Prototype, &[Instruction]) {
         let Instruction { b, c, .. } = self.code[at];
+
+        // The index of the function is the 18-bit operand `Bx`, whose high half is `b`.
         let child = &self.children[b << 9 | c];
         (child, &self.code[at + 1..][..child.upvalue_count])
     }
@@ -94,7 +101,8 @@ impl Prototype {
                     }
                     at += captures.len();
                 }
-                // The registers of a call's arguments are unused afterwards.
+                // `c == 1` means that the call keeps no results. The registers of its arguments are unused
+                // afterwards.
                 CALL if is_builtin[a] && c == 1 => is_table[a..].fill(false),
                 MOVE | LOADK..=GETTABLE | SETTABLE | ADD..=CONCAT => {}
                 RETURN | FORLOOP | FORPREP | SETLIST | CLOSE => {}

@@ -39,6 +39,8 @@ fn pack(call: &LuaCall) -> mlua::Result<LuaString> {
     output.finish()
 }
 
+/// Writes one value. The type codes are `0xc2` and `0xc3` for booleans, `0xa0` and `0xd9` to `0xdb` for
+/// strings of increasing length, and `0xc0` for `nil`, which also replaces what cannot be packed.
 fn pack_value(output: &mut LuaOutput, value: &Value, depth: usize) -> mlua::Result<()> {
     match value {
         Value::Boolean(is) => output.add(&[if *is { 0xc3 } else { 0xc2 }]),
@@ -65,6 +67,8 @@ fn pack_head(output: &mut LuaOutput, code: u8, size: usize, number: i64) -> mlua
     output.add(&number.to_be_bytes()[8 - size..])
 }
 
+/// Writes an integer in its shortest form: as the type code itself, or after one of `0xcc` to `0xcf`
+/// (unsigned) or `0xd0` to `0xd3` (signed).
 fn pack_integer(output: &mut LuaOutput, number: i64) -> mlua::Result<()> {
     match number {
         -32..=127 => output.add(&[number as u8]),
@@ -97,6 +101,8 @@ fn pack_table(output: &mut LuaOutput, table: &Table, depth: usize) -> mlua::Resu
     // Iterating over a table that once had millions of items is slow even if it is now empty.
     output.steps.check_time()?;
     let mut count = 0;
+
+    // The greatest key, or `None` once a key is not a positive 32-bit integer.
     let mut greatest = Some(0);
     for pair in table.pairs::<Value, Value>() {
         output.steps.charge(1)?;
@@ -119,7 +125,8 @@ fn pack_table(output: &mut LuaOutput, table: &Table, depth: usize) -> mlua::Resu
     Ok(())
 }
 
-/// Writes the length of an array or map, inside the type code if it fits.
+/// Writes the length of an array or map, inside the type code `short` if it fits. The code `long` announces
+/// a 16-bit length, and the next code a 32-bit length.
 fn pack_length(output: &mut LuaOutput, length: i64, short: u8, long: u8) -> mlua::Result<()> {
     match length {
         ..=15 => output.add(&[short | length as u8]),
@@ -166,6 +173,7 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> mlua::Result<MultiValue> {
 struct PackedInput<'a> {
     call: &'a LuaCall<'a>,
     rest: &'a [u8],
+    /// Counts the work done, to check the script's time limit periodically. 16 bytes count as one step.
     steps: WorkCounter<'a>,
 }
 

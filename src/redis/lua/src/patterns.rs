@@ -11,9 +11,11 @@ use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 use super::library_helpers::{LuaCall, LuaOutput, WorkCounter, function, raise, type_name, until_nul};
 use super::vm::check_deadline;
 
+/// The maximum number of captures in a pattern, as in Lua (`LUA_MAXCAPTURES`).
 const CAPTURES_MAX: usize = 32;
 /// The maximum number of backtracking points. Lua 5.1 has no limit, and crashes at about 100,000.
 const BACKTRACK_POINTS_MAX: usize = 10_000;
+/// A pattern without any of these bytes is a literal string.
 const SPECIALS: &[u8] = b"^$*+?.([%-";
 
 /// Builds `gmatch` from a function that finds the next match. The iterator is a Lua function because Rust can
@@ -42,6 +44,8 @@ const INDEX: &str = "return function(table, key) return table[key] end";
 pub(super) fn install(lua: &Lua, string: &Table) -> mlua::Result<()> {
     string.set("find", function(lua, |call| search(call, true))?)?;
     string.set("match", function(lua, |call| search(call, false))?)?;
+
+    // Level 2 skips the iterator in `GMATCH`, so that errors name the line of the script.
     let step = lua.create_function(|lua, args| next_match(&LuaCall { lua, args, caller_level: 2 }))?;
     let iterate: Function = lua.load(GMATCH).set_name("=gmatch").call(step)?;
     let gmatch = function(lua, move |call| iterate.call::<Function>((call.string(1)?, call.string(2)?)))?;
@@ -119,6 +123,7 @@ fn find_literal(
     let Some(first) = needle.first() else { return Ok(Some(start)) };
     let mut at = start;
     while at + needle.len() <= text.len() {
+        // Search 1,000 bytes at a time, so that the time limit is checked in between.
         let ahead = text[at..].iter().take(1000).position(|byte| byte == first);
         let passed = ahead.unwrap_or(1000);
         at += passed;
@@ -134,7 +139,8 @@ fn find_literal(
     Ok(None)
 }
 
-/// Finds the next match for `gmatch`. Returns where the one after it may begin, and the captures.
+/// Finds the next match for `gmatch`. Returns where the one after it may begin, and the captures. Without a
+/// match there are no captures, which ends the script's loop.
 fn next_match(call: &LuaCall) -> mlua::Result<MultiValue> {
     let text = call.bytes(1)?;
     let pattern = call.bytes(2)?;
@@ -154,7 +160,9 @@ fn next_match(call: &LuaCall) -> mlua::Result<MultiValue> {
 struct Callbacks {
     /// Lua's `pcall`. It preserves the value that a function raises, which `mlua` would convert to a string.
     pcall: Function,
+    /// The compiled `CALL`.
     call: Function,
+    /// The compiled `INDEX`.
     index: Function,
     /// The total size of the unfinished results of the enclosing `gsub` calls.
     pending_bytes: Cell<usize>,
@@ -217,6 +225,7 @@ type Offsets = (usize, usize);
 
 /// A backtracking point: what to do when the rest of the pattern fails to match.
 enum Backtrack {
+    // `Uncapture` removes the last capture, and `Reopen` marks the one with this index as open again.
     Uncapture,
     Reopen(usize),
     /// Resume matching at these offsets into the text and the pattern.
@@ -235,7 +244,9 @@ enum Backtrack {
     },
 }
 
-/// A backtracking matcher for one pattern and one text.
+/// A backtracking matcher for one pattern and one text. In its methods, `at` is an offset into the text.
+/// `item`, `end` and `rest`, as arguments, are offsets into the pattern: of the current item (such as `%a`
+/// or `[a-z]`), of its end, and of what is matched next. `level` is the index of a capture.
 struct Matcher<'a> {
     call: &'a LuaCall<'a>,
     text: &'a [u8],

@@ -24,6 +24,8 @@ pub(super) fn table(lua: &Lua) -> mlua::Result<Table> {
     redis.set("log", lua.create_function(log)?)?;
     redis.set("setresp", lua.create_function(set_protocol)?)?;
     redis.set("acl_check_cmd", lua.create_function(may_call)?)?;
+
+    // These functions exist only so that scripts for Redis keep working. They have no effect.
     redis.set("replicate_commands", lua.create_function(|_, _: MultiValue| Ok(true))?)?;
     redis.set("breakpoint", lua.create_function(|_, _: MultiValue| Ok(false))?)?;
     for name in ["set_repl", "debug"] {
@@ -65,6 +67,7 @@ fn sha1hex(_: &Lua, text: Variadic<LuaString>) -> mlua::Result<String> {
     }
 }
 
+/// `redis.log`. The line is logged at debug level, whatever level the script gives.
 fn log(_: &Lua, (level, text): (i64, Variadic<LuaString>)) -> mlua::Result<()> {
     let name = usize::try_from(level).ok().and_then(|level| LEVELS.get(level));
     let level = name.ok_or_else(|| mlua::Error::runtime("Invalid log level."))?;

@@ -9,6 +9,7 @@ use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::library_helpers::{LuaCall, LuaOutput, RESULTS_MAX, function, number, to_integer, until_nul};
 
+/// The largest size of an integer such as `i4`, as in Redis (`MAXINTSIZE`).
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment selected by `!` without a number.
 const ALIGNMENT: usize = 8;
@@ -114,6 +115,7 @@ impl<'a> Layout<'a> {
             b'<' => self.is_big_endian = false,
             b'>' => self.is_big_endian = true,
             b'!' => self.alignment = self.new_alignment()?,
+            // `pack` and `unpack` reject an unknown letter or digit later. `size` ignores it, as in Redis.
             b' ' | b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' => {}
             _ => return Err(invalid_option(self.call, *letter)),
         }

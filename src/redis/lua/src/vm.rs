@@ -28,6 +28,7 @@ use crate::limits::{
 use quorate_commands::protocol::Value;
 use quorate_commands::protocol::encode::RespVersion;
 
+/// The Lua half of the sandbox. It receives `sandbox_imports`, and returns the three functions of `Vm`.
 const SANDBOX: &str = include_str!("sandbox.lua");
 /// The chunk name of a script in error messages, as in Redis.
 const SCRIPT_NAME: &str = "@user_script";
@@ -223,7 +224,8 @@ impl Vm {
         Ok(vm)
     }
 
-    /// Returns a script's result, unless its time limit has passed. Keeps the VM for the next script.
+    /// Returns a script's result, unless its time limit has passed. Keeps the VM for the next script,
+    /// unless the limit has passed or the VM has grown too large.
     fn finish<T>(self, result: Result<T, ScriptFailure>) -> Result<T, ScriptFailure> {
         if check_deadline(&self.lua).is_err() {
             return Err(ScriptFailure::Limit(LimitExceeded::Time));
@@ -291,6 +293,7 @@ impl Vm {
         let strings = call.keys.iter().chain(&call.arguments);
         if strings.map(|string| STRING_OVERHEAD_BYTES + string.len()).sum::<usize>() <= SCRIPT_SPARE_BYTES_MAX
         {
+            // For mlua, 0 means no limit.
             self.lua.set_memory_limit(0)?;
         }
         let keys = convert::strings_to_lua(&self.lua, &call.keys);
@@ -388,6 +391,7 @@ fn call(lua: &Lua, (arguments, count): (Table, usize)) -> mlua::Result<(mlua::Va
 
 /// The error handler: builds a table with the message and line number of the error that ended a script.
 fn error_handler(lua: &Lua, error: mlua::Value) -> mlua::Result<Table> {
+    // The error may come from a library function, so search the innermost frames for one of the script.
     let line = (1..20).find_map(|level| lua.inspect_stack(level, script_line).flatten());
     let text = match &library_helpers::caught_value(lua, error)? {
         mlua::Value::Table(table) => {

@@ -10,6 +10,8 @@ pub(super) fn decode(call: &LuaCall) -> mlua::Result<Value> {
         return Err(call.argument_error(1, "expected 1 argument"));
     }
     let text = call.bytes(1)?;
+
+    // In UTF-16 and UTF-32, one of the first two bytes of a JSON text is 0.
     if let [0, _, ..] | [_, 0, ..] = text[..] {
         return Err(call.error("JSON parser does not support UTF-16 or UTF-32"));
     }
@@ -25,10 +27,12 @@ pub(super) fn decode(call: &LuaCall) -> mlua::Result<Value> {
 struct JsonDecoder<'a> {
     call: &'a LuaCall<'a>,
     text: &'a [u8],
+    /// The offset of the next unread byte.
     at: usize,
     /// The offset of the last token, or of the error within it.
     token_at: usize,
     settings: JsonSettings,
+    /// Counts the work done, to check the script's time limit periodically.
     steps: WorkCounter<'a>,
 }
 
@@ -162,6 +166,8 @@ impl JsonDecoder<'_> {
     /// Parses the number at the start of `rest`, and returns it with its length.
     fn number(&self, rest: &[u8]) -> mlua::Result<(JsonToken, usize)> {
         let is_number = matches!(rest, [b'-' | b'0'..=b'9', ..]);
+
+        // The setting is 1 (`on`) if numbers that JSON does not allow are accepted.
         let is_read = if is_lenient(rest) { self.settings.decode_invalid == 1 } else { is_number };
         let number = if is_read { leading_number(self.call.lua, rest)? } else { None };
         Ok(match number {
@@ -212,6 +218,7 @@ impl JsonDecoder<'_> {
         Ok(char)
     }
 
+    /// Consumes `\uXXXX` (6 bytes), or two of them if they are a UTF-16 surrogate pair.
     fn unicode(&mut self) -> Option<char> {
         let append = |unit: u32, digit: &u8| Some(unit << 4 | char::from(*digit).to_digit(16)?);
         let unit = |at: usize| self.text.get(at..at + 4)?.iter().try_fold(0, append);

@@ -132,6 +132,8 @@ fn setting<R: IntoLuaMulti>(
     })
 }
 
+/// Sets an integer option to argument `at`, unless that is `nil`, and returns the option's current value.
+/// As in lua-cjson, the error names argument 1, whatever `at` is.
 fn limit(call: &LuaCall, at: usize, range: RangeInclusive<i32>, setting: &mut i32) -> mlua::Result<i32> {
     if !call.value(at).is_nil() {
         let value = call.integer(at)? as i32;
@@ -242,6 +244,8 @@ impl Encoder<'_> {
     /// negative number for a table that is encoded as an object.
     fn array_length(&mut self, table: &Table) -> mlua::Result<i32> {
         let mut length = 0;
+
+        // `i32::MIN` and the wrapping arithmetic below reproduce how lua-cjson's `int` variables overflow.
         let mut items = 0_i32;
         for pair in table.pairs::<Value, Value>() {
             self.output.steps.charge(1)?;
