@@ -1,5 +1,5 @@
 //! Errors that several modules create, and changes to the *outcome* of an error. The outcome states
-//! whether its failed write certainly had no effect (not applied) or may have had one (unknown).
+//! whether a failed write certainly had no effect (not applied) or may have had one (unknown).
 
 use quorate_api::error::{Error, ErrorKind, Result};
 use quorate_api::idempotency::idempotency_error;
