@@ -32,9 +32,11 @@ pub enum ListenerKind {
 /// The state of one client connection that other connections can see.
 #[derive(Debug)]
 pub(crate) struct RespClient {
-    /// The connection id, unique for the lifetime of the process.
+    /// The connection id. The standalone and the cluster port count separately, and never reuse an id.
     pub(crate) id: u64,
+    /// The client's end of the connection.
     pub(crate) addr: SocketAddr,
+    /// The server's end of the connection.
     pub(crate) local: SocketAddr,
     pub(crate) name: Mutex<Bytes>,
     /// The user of the connection, or `None` while it is not authenticated.
@@ -43,10 +45,12 @@ pub(crate) struct RespClient {
     pub(crate) account: Arc<ClientAccount>,
     /// Name and version of the client library, as reported by the client.
     pub(crate) library: Mutex<[Bytes; 2]>,
+    /// The RESP version: 2 or 3.
     pub(crate) protocol: AtomicI64,
     pub(crate) database: AtomicU16,
     /// The number of commands queued for `EXEC`, or negative outside a transaction.
     pub(crate) queued: AtomicI64,
+    /// Whether the connection has keys under `WATCH`.
     pub(crate) is_watching: AtomicBool,
     /// Subscription counts: channels, patterns and shard channels.
     pub(crate) subscriptions: [AtomicUsize; 3],
@@ -66,6 +70,7 @@ pub(crate) struct RespClient {
     /// When the client connected, and when it last sent commands, in ms since the machine booted.
     connected_ms: u64,
     last_ms: AtomicU64,
+    /// The last command's index in the command table, or `NO_COMMAND`.
     last_command: AtomicUsize,
 }
 
@@ -79,7 +84,8 @@ impl RespClient {
         self.caller.lock().as_ref().map_or(DEFAULT_USER, |caller| caller.name()).to_owned()
     }
 
-    /// Returns whether two connections have the same rules, so that either may see the keys of the other.
+    /// Returns whether two connections have the same ACL rules, so that either may see the keys of the
+    /// other.
     pub(crate) fn has_permissions_of(&self, other: &Self) -> bool {
         let other = other.caller.lock().clone();
         other.is_some_and(|other| self.is_allowed(|caller| caller.selectors() == other.selectors()))
@@ -150,6 +156,7 @@ impl RespClient {
         }
     }
 
+    /// Waits until the server closes the connection.
     pub(crate) async fn killed(&self) {
         self.until(|| self.is_closed()).await;
     }
@@ -157,6 +164,8 @@ impl RespClient {
     /// Waits until another client unblocks this connection, and returns the reply for the blocked command.
     pub(crate) async fn unblocked(&self) -> Value {
         let mut unblocked = self.unblocked.subscribe();
+
+        // The channel may still contain the reply to an earlier blocked command.
         unblocked.mark_unchanged();
         match unblocked.changed().await {
             Ok(()) => unblocked.borrow().clone().unwrap_or(Value::NullArray),
@@ -181,10 +190,13 @@ impl RespClient {
         self.unblocked.send(Some(reply)).is_ok()
     }
 
+    /// Returns the connection's line of `CLIENT LIST`. Its `fd` and `redir` fields are always -1.
     pub(crate) fn info_line(&self) -> String {
         let Self { id, addr, local, .. } = self;
         let idle = boot_ms().saturating_sub(self.last_ms.load(Relaxed)) / 1000;
         let queued = self.queued.load(Relaxed);
+
+        // Redis's flags: blocked, in `MULTI`, Pub/Sub subscriber, or none of these.
         let flags = match queued {
             _ if self.is_blocked() => "b",
             0.. => "x",

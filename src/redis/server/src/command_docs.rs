@@ -73,6 +73,7 @@ Any other error means that it was not.
 
 /// Returns the Markdown text of the command reference.
 fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
+    // A spec's `group` is Redis's command category, such as `string`, and not a Raft group.
     let mut groups: BTreeMap<&str, BTreeMap<&str, &Spec>> = BTreeMap::new();
     for spec in specs {
         groups.entry(spec.group).or_default().insert(spec.name, spec);
@@ -109,6 +110,8 @@ fn document<'a>(specs: impl Iterator<Item = &'a Spec>) -> String {
 /// Returns, as Markdown, the subcommands that Redis has and each supported command lacks.
 fn missing_subcommands() -> BTreeMap<&'static str, Vec<String>> {
     let mut missing: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+
+    // A subcommand's name has the form `object|encoding`.
     for (command, subcommand) in command_info::every().filter_map(|info| info.name.split_once('|')) {
         if let Some(entry) = command_table::find(command.as_bytes())
             && entry.spec.subcommand(subcommand.as_bytes()).is_none()

@@ -1,4 +1,5 @@
-//! The command table: all data and server commands, sorted by name.
+//! The command table, sorted by name. It has the *data commands*, which `quorate-commands` plans as
+//! operations on keys, and the *server commands*, which this crate implements itself.
 //!
 //! A command's row number also indexes its metrics.
 
@@ -20,25 +21,30 @@ pub(crate) use server_command::{EvalVariant, ScriptSource, ServerCommand, TopicK
 /// Separates a command from its subcommand in spec names. Clients cannot call a command by such a name.
 const SUBCOMMAND: char = '|';
 
+/// The size of the hash table in which `find` looks up names.
 const BUCKET_COUNT: usize = 1024;
+/// Only this many leading bytes of a name are hashed.
 const HASHED_BYTES_MAX: usize = 6;
 
 /// An entry of the command table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CommandEntry {
     pub(crate) spec: &'static Spec,
+    /// The entry's index in the table.
     pub(crate) row: usize,
     pub(crate) kind: CommandKind,
     /// The result of [`Spec::writes`], which searches the flags.
     pub(crate) writes: bool,
     /// Whether an argument may be the number of a database.
     pub(crate) names_database: bool,
+    /// Whether this is a data command that Redis flags as `fast`, or a range read. See `is_cheap_read`.
     is_cheap: bool,
 }
 
 impl CommandEntry {
     /// Returns whether a read is cheap enough to go through the Raft log, where every replica executes it.
-    /// Bitmap commands are not: they fetch the whole value, which every replica would store as their reply.
+    /// That keeps it in order with the writes of its pipeline. Bitmap commands are not cheap: they fetch
+    /// the whole value, which every replica would store as their reply.
     pub(crate) fn is_cheap_read(&self, frame: &Frame) -> bool {
         self.is_cheap && frame.len() <= RESP_RUN_TXN_COMMANDS_MAX
     }
@@ -89,6 +95,7 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static CommandEntry> {
 /// Hashes the start of a name, in upper or lower case. The table is fixed, so a client cannot make it
 /// degenerate.
 fn bucket_of(name: &[u8]) -> usize {
+    // Setting bit 0x20 converts an ASCII letter to lower case.
     let hash =
         name.iter().take(HASHED_BYTES_MAX).fold(0_usize, |hash, byte| hash * 31 + usize::from(byte | 0x20));
     hash % BUCKET_COUNT
@@ -117,6 +124,9 @@ pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Itera
     let subcommand = || args.get(1).and_then(|arg| spec.subcommand(arg.as_ref()));
     let resolved = if spec.subcommands.is_empty() { None } else { subcommand() };
     let positions = resolved.unwrap_or(spec).keys;
+
+    // With `LAST_FROM_NUMKEYS`, the argument before the first key is the number of keys. Any other negative
+    // `last` counts from the end.
     let count =
         || args.get(positions.first as usize - 1).and_then(|arg| parse_integer(arg.as_ref())).unwrap_or(0);
     let last = match positions.last {
@@ -126,6 +136,9 @@ pub(crate) fn keys<'a, T: AsRef<[u8]>>(spec: &Spec, args: &'a [T]) -> impl Itera
         last if last < 0 => args.len() as i32 + last,
         last => last,
     };
+
+    // A `first` of 0 means that there are no keys. A negative one is the position from which to search for
+    // `STREAMS`.
     let range = match positions.first {
         0 => 0..0,
         from @ ..0 => keys_of_streams(args, from.unsigned_abs() as usize),

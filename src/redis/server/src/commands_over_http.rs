@@ -31,6 +31,7 @@ use crate::server::{pubsub, sentinel, transaction_rejection};
 use crate::session::{ListenerKind, Session};
 use crate::{Resp, RespShared, command_table, executor, scripting};
 
+/// The error text for a request whose session was evicted, which is how the node frees client memory.
 const EVICTED: &str =
     "The replies were dropped because client buffers exceed --client-memory-max; request less data";
 
@@ -155,6 +156,9 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
         return vec![json!({ "error": error })];
     }
     let count = commands.len();
+
+    // The error code if the replies are lost. Only `UNKNOWN` tells the client that writes may have been
+    // applied.
     let code = if commands.iter().all(only_reads) { "OOM" } else { "UNKNOWN" };
     if is_transaction {
         let command = |name: &'static str| vec![Bytes::from_static(name.as_bytes())];
@@ -175,6 +179,7 @@ fn to_json(replies: &[u8], count: usize, is_transaction: bool, base64: bool) -> 
         return (0..count).map(|_| reader.result()).collect();
     }
     // The first rejected command's error is more informative than the resulting error of `EXEC`.
+    // The range is inclusive, because the reply to `MULTI` precedes those of the queued commands.
     let queued: Vec<Json> = (0..=count).map(|_| reader.result()).collect();
     let error = queued.into_iter().find(|reply| reply.get("error").is_some());
     error.map_or_else(|| reader.results(), |error| vec![error])
@@ -185,7 +190,8 @@ fn only_reads(frame: &Frame) -> bool {
     command_table::find(&frame[0]).is_some_and(|entry| entry.spec.flags.contains(&"readonly"))
 }
 
-/// Returns the error for a command whose replies could not be parsed back, or `None` if it is allowed.
+/// Returns the error for an empty command, or for one that might not have exactly one reply, as `to_json`
+/// requires. Returns `None` for all others.
 fn rejection(frame: &Frame) -> Option<Value> {
     let Some(name) = frame.first() else { return Some(Value::err("empty command")) };
     transaction_rejection(command_table::find(name)?.spec, &frame[1..])
@@ -198,11 +204,15 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     let client = shared.clients(ListenerKind::Standalone).register(addr, unspecified);
     let _registration = Registration(shared.clone(), ListenerKind::Standalone, client.id);
     let mut session = Session::new(client, ListenerKind::Standalone, &shared.config);
+
+    // Keep errors such as `CLUSTERDOWN`, which the standalone port translates for clients that do not know
+    // Redis Cluster.
     session.translates_errors = false;
     session.sign_in(caller);
     let mut out = BytesMut::new();
     let mut at = 0;
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
+        // A run is as many of the next commands as the executor can submit together.
         let run = executor::execute_run(&shared, &mut session, commands, at, &mut out);
         at = trace::scope(trace::Protocol::Resp, Box::pin(run)).await;
         if session.client.account.is_evicted() {
@@ -210,7 +220,8 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
         }
 
         match &mut session.blocked {
-            // The HTTP server drops this future when the client disconnects, which ends the wait.
+            // Waits for a lock or a fill lease (the right to load a missing key) do block. The HTTP server
+            // drops this future when the client disconnects, which ends the wait.
             Some(blocked) if blocked.awaits_lock_or_lease() => tokio::select! {
                 biased;
                 () = session.client.killed() => {
@@ -238,6 +249,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
 /// Parses RESP2 replies into JSON.
 struct ReplyReader<'a> {
     remaining: &'a [u8],
+    /// Whether the client has asked for strings in base64. Errors and the status `OK` stay plain text.
     base64: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Refuses the database numbers of deleted namespaces, because no backup would restore keys that were
-//! written to them. A planner has no cluster state and knows only the range of valid numbers, so the
-//! numbers that are missing from that range are checked here.
+//! written to them. (A *namespace* is a keyspace that Redis clients select as a database.) A *planner*,
+//! which translates a Redis command into operations on keys, has no cluster state and knows only the range
+//! of valid numbers. The numbers that are missing from that range are therefore checked here.
 
 use bytes::Bytes;
 use quorate_cluster::ClusterNode;
@@ -42,6 +43,8 @@ pub(crate) fn check_selected(
 pub(crate) fn check_plan(node: &ClusterNode, context: &Context, plan: &Plan) -> Result<(), Value> {
     if let Plan::Write { commands, .. } = plan {
         let mut first = commands.first();
+
+        // `CACHE.ONCE` wraps the actual command.
         if let Some(once @ Command::Idempotent(_)) = first {
             first = once.nested().next();
         }
@@ -62,6 +65,7 @@ pub(crate) fn parse_select(context: &Context, arguments: &[Bytes]) -> Result<Nam
     let number = small_integer(arguments.first().map_or(&[][..], |number| number))?;
     match NamespaceId::try_from(number) {
         Ok(namespace) if namespace < context.databases => Ok(namespace),
+        // The cluster port offers only database 0.
         _ if context.databases == 1 => Err(Value::err("SELECT is not allowed in cluster mode")),
         _ => Err(Value::err("DB index is out of range")),
     }

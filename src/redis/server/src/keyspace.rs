@@ -99,7 +99,8 @@ pub(crate) async fn stored_key_statistic(
     }
 }
 
-/// Returns a statistic of an existing key, whose value was last written `unchanged_ms` ago.
+/// Returns a statistic of an existing key, whose value was last written `unchanged_ms` ago. The frequency
+/// is the number of recent accesses, and the idle time is in seconds.
 pub(crate) async fn key_statistic(
     node: &ClusterNode,
     key: &Key,
@@ -110,6 +111,7 @@ pub(crate) async fn key_statistic(
     let number = match statistic {
         AccessStatistic::Frequency => accesses.map_or(0, |accesses| accesses.total()),
         AccessStatistic::IdleTime => {
+            // The node may have no record of the key's accesses, but the last write was an access too.
             accesses.map_or(u64::MAX, |accesses| u64::from(accesses.idle_s)).min(unchanged_ms / 1000)
         }
     };

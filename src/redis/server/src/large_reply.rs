@@ -47,8 +47,9 @@ impl BuildCost {
         Self::of(results.iter().flatten().filter_map(|found| found.entry.as_ref()))
     }
 
-    /// Builds a reply, off the event loop unless the cost is `Light`. `Unlimited` work waits for one of the
-    /// user's permits, and is cancelled if the client has gone.
+    /// Builds a reply, off the event loop unless the cost is `Light`. `Unlimited` work first waits until
+    /// the user has fewer than the maximum number of such reads in progress, and is cancelled if the client
+    /// has gone.
     pub(crate) async fn build(
         self,
         shared: &RespShared,
@@ -78,7 +79,7 @@ pub(crate) struct LargeReply {
     range: Option<RangeReader>,
     /// The number of elements in the range, until the header is encoded.
     total: Option<usize>,
-    /// The memory of the values in `encoder`.
+    /// Counts the values in `encoder` towards the node's client memory limit.
     charge: MemoryCharge,
 }
 
@@ -140,6 +141,7 @@ impl LargeReply {
 
 impl Drop for LargeReply {
     fn drop(&mut self) {
+        // Freeing many values takes long, so it is done off the event loop.
         if !self.encoder.is_done() {
             blocking::free(std::mem::take(&mut self.encoder));
         }

@@ -84,24 +84,31 @@ pub type DumpWriter = fn(ClusterNode, PathBuf) -> DumpFuture;
 struct RespShared {
     /// Lets a script call server commands from its worker thread.
     this: Weak<Self>,
+    /// Provides the node once it has started.
     starting: Starting,
     config: Config,
     metrics: RespMetrics,
     latency_spikes: LatencySpikes,
     standalone: Clients,
     cluster: Clients,
+    /// Limits the open connections of the standalone port. The next field does so for the cluster port.
     standalone_admission: Arc<ConnectionAdmission>,
     cluster_admission: Arc<ConnectionAdmission>,
+    /// The slots and their leaders, by which the cluster port redirects clients.
     routes: TopologyCache,
     scripts: Arc<ScriptScheduler>,
-    /// Limits how many heavy reads of collections each user has in progress.
+    /// Limits how many reads of large collections each user has in progress.
     heavy_reads: shares::PermitShares<String>,
+    /// The clients that wait in blocking commands.
     blocked: Arc<BlockedQueues>,
+    /// The Pub/Sub subscriptions on this node.
     broker: Arc<Broker>,
+    /// Delays the Pub/Sub messages of transactions, to deliver them in commit order.
     reorder_buffer: parking_lot::Mutex<commit_order::ReorderBuffer>,
     /// For each transaction whose messages wait in `reorder_buffer`, a channel that completes when they are
     /// delivered or dropped.
     delayed_messages: parking_lot::Mutex<BTreeMap<u64, tokio::sync::oneshot::Receiver<()>>>,
+    /// The state of `CLIENT TRACKING`.
     tracker: Arc<Tracker>,
     dump_writer: OnceLock<DumpWriter>,
     started_at: Instant,
@@ -135,6 +142,7 @@ impl Resp {
             delayed_messages: parking_lot::Mutex::default(),
             dump_writer: OnceLock::new(),
             started_at: Instant::now(),
+            // 40 hex digits, as in Redis.
             run_id: format!("{:032x}{:08x}", random::bits128(), random::bits64() >> 32),
         });
         Self { shared }

@@ -18,8 +18,8 @@ pub const RESP_BATCH_TXNS_MAX: usize = 16;
 /// Maximum number of one connection's commands in a batch whose keys are in several slots. They share a
 /// deadline.
 pub const RESP_RUN_CROSS_SLOT_MAX: usize = 256;
-/// Maximum number of commands of a `MULTI`, and of arguments of a read or a `DEL`, that share a batch with
-/// writes.
+/// Maximum number of commands of a `MULTI`, of arguments of each of them, and of arguments of a read or a
+/// `DEL`, that share a batch with writes.
 pub const RESP_RUN_TXN_COMMANDS_MAX: usize = 1024;
 /// Maximum number of keys that a `DEL` removes atomically. A transaction delays the other writes of its
 /// groups, so a larger `DEL` is executed in parts.
@@ -42,14 +42,14 @@ pub const RESP_RUN_READ_BYTES_MAX: usize = 128 << 10;
 /// Maximum size of one connection's command batch, in bytes. A larger command is executed alone.
 pub const RESP_BATCH_BYTES_MAX: usize = 4 << 20;
 /// How long the Pub/Sub messages of a transaction wait for the outcome of another transaction that writes
-/// the same key, as a percentage of their sender's request timeout. They can wait twice, so it must be
-/// below 50.
+/// the same key, as a percentage of their sender's request timeout. That keeps messages in commit order.
+/// They can wait twice, so it must be below 50.
 pub const MESSAGE_DELAY_PERCENT: u32 = 40;
 /// How often delayed Pub/Sub messages check whether the sender of the transaction that they wait for has
 /// failed.
 pub const MESSAGE_SENDER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// How long a node expects the Pub/Sub messages of a transaction that was announced to it, if no other
-/// transaction is waiting for them.
+/// How long a node expects the Pub/Sub messages of a transaction whose keys were announced to it before the
+/// commit, if no other transaction is waiting for them.
 pub const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// Maximum bytes of the announced keys and delayed messages on a node. Further messages are dropped.
 pub const REORDER_BUFFER_BYTES_MAX: usize = 128 << 20;
@@ -112,9 +112,11 @@ pub const RESP_WATCHED_BYTES_MAX: usize = 64 << 20;
 /// Longest time for which a listener reuses what it knows about slots and leaders.
 pub const RESP_TOPOLOGY_TTL: Duration = Duration::from_millis(20);
 
+// The replies of a forwarded batch of scripts must fit into one frame between nodes, even if the last
+// script has a reply of the largest size.
 const _: () =
     assert!(SCRIPT_BATCH_REPLY_BYTES_MAX + quorate_primitives::limits::REPLY_BYTES_MAX < FRAME_BYTES_MAX);
-/// The table of tracked keys uses at most `client-memory-max` divided by this number.
+/// The table of the keys under `CLIENT TRACKING` uses at most `client-memory-max` divided by this number.
 pub const TRACKING_MEMORY_DIVISOR: usize = 4;
 /// With this many bytes of unsent replies, a connection reads no more commands.
 pub const RESP_OUTPUT_BYTES_MAX: usize = 64 << 20;
@@ -148,8 +150,8 @@ pub const SUBSCRIBER_BACKLOG_BYTES: usize = 1 << 20;
 /// reports a socket as writable only when a third of its send buffer is free, so the client may have to read
 /// over 1 MiB in this time.
 pub const SUBSCRIBER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the change feed confirms to client tracking that all changes so far have been delivered. This
-/// delay counts towards the tracking timeout.
+/// How often the change feed (the stream of all groups' writes) confirms to client tracking that all
+/// changes so far have been delivered. This delay counts towards the tracking timeout.
 pub const TRACKING_CONFIRMED_EVERY: Duration = Duration::from_millis(50);
 /// How often a node checks for tracking clients whose invalidations are overdue.
 pub const TRACKING_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -175,7 +177,7 @@ pub const RESP_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// writes to them wait) while it runs. It must run again whenever it has read keys that it did not declare
 /// and they have changed.
 pub const READ_ONLY_RUNS_MAX: usize = 3;
-/// The most heavy reads of collections that one user may have in progress on a node: half of those of all
+/// The most reads of large collections that one user may have in progress on a node: half of those of all
 /// clients.
 pub const HEAVY_READS_PER_USER_MAX: usize = quorate_primitives::limits::SLICED_JOBS_MAX / 2;
 /// Maximum number of scripts that commit as one batch.
@@ -207,8 +209,8 @@ pub const SCRIPT_DATA_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of large collections on other nodes that a batch of scripts uses without copying them to
 /// this node. Further ones are fetched.
 pub const SCRIPT_REMOTE_KEYS_MAX: usize = 16;
-/// Maximum number of commands that a batch of scripts sends to other nodes as dry runs on their large
-/// collections. After that, the collections are fetched.
+/// Maximum number of commands that a batch of scripts sends to other nodes as dry runs (which return the
+/// reply and change nothing) on their large collections. After that, the collections are fetched.
 pub const SCRIPT_REMOTE_CALLS_MAX: usize = 256;
 /// Maximum bytes that a command such as `BITOP` processes for source keys that it names more than once. A
 /// worker thread cannot be interrupted within a command, and [`SCRIPT_DATA_BYTES_MAX`] counts each key only

@@ -28,6 +28,7 @@ use crate::server::acl::refresh_clients;
 use crate::session::ListenerKind;
 use crate::{Resp, RespShared, acl, connection};
 
+/// The protocol's name for the accept and shutdown helpers, which other protocols use too.
 const PROTOCOL: &str = "resp";
 const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -85,6 +86,9 @@ impl Resp {
             };
             let acceptor =
                 ClientAcceptor { tls: None, port: Port::Resp, plaintext_error: RESP_PLAINTEXT_ERROR };
+
+            // Nothing ever stops this connection. The sender must stay alive, because dropping it counts as
+            // a stop.
             let (_running, stopping) = watch::channel(None);
             handshake_and_serve(stream, ticket, acceptor, ListenerKind::Standalone, shared, stopping).await;
         })
@@ -110,6 +114,9 @@ impl Resp {
             if let Some(node) = self.shared.starting.node() {
                 admission.set_limit(node.config().resp_connections);
             }
+
+            // The ticket is the connection's claim on the limit. `displaced` closes a connection that has
+            // not authenticated, when its time is up or a new one needs its place.
             let Some((ticket, displaced)) = admission.admit() else {
                 return reject(&stream, &acceptor, &self.shared);
             };
@@ -140,6 +147,7 @@ impl Resp {
             }
         }
 
+        // The clients in the kernel's backlog may already have sent commands, so they are served too.
         for stream in close(listener) {
             admit(stream.into(), &mut connections);
         }
@@ -182,6 +190,8 @@ async fn follow_users(shared: &RespShared) {
                 refresh_clients(shared);
             }
         }
+
+        // The node has not started yet. The interval only serves as a delay before the next check.
         sleep(RESP_RATE_INTERVAL).await;
     }
 }
@@ -223,6 +233,7 @@ fn handshake_and_serve(
         shared.metrics.open.fetch_add(1, Relaxed);
         let _open = OpenConnectionGuard(shared.clone());
 
+        // While the node is starting, let the client wait a while instead of replying `LOADING` at once.
         tokio::select! {
             biased;
             () = shared.starting.hold_request() => {}

@@ -38,6 +38,9 @@ pub(crate) fn report(
 
         let has_flag =
             |flag| command_info::by_name(called.name).is_some_and(|info| info.flags.contains(&flag));
+
+        // Redis gives the flag `no_auth` to the commands that work before authentication, such as `AUTH`
+        // and `HELLO`. As in Redis, administrative commands are never shown.
         let may_have_secrets = has_flag("no_auth");
         let is_admin = has_flag("admin");
         if is_admin || !(is_authenticated || may_have_secrets) {
@@ -85,6 +88,7 @@ fn format_line(
     frame: &Frame,
     visible: usize,
 ) -> Bytes {
+    // Redis shows the time with six decimals, but only milliseconds are available here.
     let mut line = format!("+{}.{:03}000 [{namespace} {addr}]", wall_ms / 1000, wall_ms % 1000).into_bytes();
     for (index, argument) in frame.iter().enumerate() {
         if line.len() >= MONITOR_LINE_BYTES_MAX {
@@ -104,6 +108,8 @@ fn push_quoted(line: &mut Vec<u8>, argument: &[u8]) {
             line.extend(format!("... ({} more bytes)", argument.len() - index).bytes());
             break;
         }
+
+        // Redis escapes these three bytes differently from `escape_ascii`.
         match byte {
             b'\'' => line.push(byte),
             0x07 => line.extend_from_slice(b"\\a"),

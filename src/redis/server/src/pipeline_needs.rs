@@ -30,7 +30,7 @@ use crate::session::{ListenerKind, Session};
 pub(crate) struct Needs {
     /// The groups that must have a quorum.
     quorums: BTreeSet<GroupId>,
-    /// The groups of `local` reads, for which any replica suffices.
+    /// The groups of reads at `local` consistency, which may be stale, so that any replica suffices.
     replicas: BTreeSet<GroupId>,
     has_writes: bool,
     /// The number of commands that use data. A transaction counts once.
@@ -75,6 +75,7 @@ pub(crate) struct NeedsCollector<'a> {
     needs: &'a mut Needs,
     /// The needs of the open transaction, which count only at its `EXEC`.
     queued: Option<Needs>,
+    /// The groups of the keys that were under `WATCH` before these commands. `EXEC` needs them.
     watched: BTreeSet<GroupId>,
 }
 
@@ -115,6 +116,7 @@ impl<'a> NeedsCollector<'a> {
                 Ok(plan) => self.add_plan(&plan, frame),
                 Err(_) => return,
             },
+            // The meta group stores the cluster's metadata, such as users and loaded scripts.
             CommandKind::Server(_) if entry.spec.call_has(arguments, Property::WritesMetaGroup) => {
                 self.current().quorums.insert(META_GROUP);
             }
@@ -135,6 +137,7 @@ impl<'a> NeedsCollector<'a> {
             ServerCommand::Unwatch if self.queued.is_none() => self.watched.clear(),
             ServerCommand::Multi if self.queued.is_none() => self.queued = Some(Needs::default()),
             ServerCommand::Exec => {
+                // A transaction needs a quorum even for its `local` reads.
                 let Some(queued) = self.queued.take() else { return };
                 self.needs.quorums.extend(queued.quorums.union(&queued.replicas));
                 self.needs.quorums.append(&mut self.watched);
@@ -161,6 +164,7 @@ impl<'a> NeedsCollector<'a> {
         }
     }
 
+    /// Adds the needs of a command's plan: its translation into reads or writes of keys.
     fn add_plan(&mut self, plan: &Plan, frame: &Frame) {
         match plan {
             Plan::Immediate(_) | Plan::Keyspace(KeyspaceOp::MemoryStats) => {}
@@ -210,6 +214,7 @@ impl<'a> NeedsCollector<'a> {
         groups.extend(slots.filter_map(|slot| metadata.group_of(slot)));
     }
 
+    /// Returns the needs of the open transaction, or else those of the pipeline.
     fn current(&mut self) -> &mut Needs {
         self.queued.as_mut().unwrap_or(self.needs)
     }

@@ -77,6 +77,7 @@ pub(crate) enum PushMessage {
     Published(PublishedMessage),
     /// An invalidation of keys that the connection tracks. `None` means all keys.
     Invalidation(Option<Vec<Bytes>>),
+    /// Like `Invalidation`, for another connection that has named this one with `REDIRECT`.
     RedirectedInvalidation(Option<Vec<Bytes>>),
     /// An encoded line for a `MONITOR` connection.
     Monitored(Bytes),
@@ -93,6 +94,7 @@ pub(crate) struct PublishedMessage {
 struct MessagePayload {
     channel: Bytes,
     text: Bytes,
+    /// Counts the payload once towards the node's client memory, however many recipients it has.
     charge: MemoryCharge,
 }
 
@@ -179,6 +181,7 @@ impl Monitors {
 pub(crate) struct Mailbox {
     pub(crate) id: u64,
     messages: mpsc::Sender<QueuedMessage>,
+    /// The sum of the `queued_bytes` of the messages.
     bytes: AtomicUsize,
     /// The time since which messages have been queued without the connection dequeuing any.
     stalled_since: Mutex<Option<Instant>>,
@@ -200,6 +203,9 @@ impl Mailbox {
         if queued_bytes > SUBSCRIBER_BYTES_MAX || account.is_evicted() || self.client.is_closed() {
             return self.client.close();
         }
+
+        // The first amount is the client's own memory. The second is a shared payload that is charged
+        // elsewhere, and only affects which client is evicted first.
         let charge = match message {
             PushMessage::Published(_) => account.charge(size_of::<QueuedMessage>(), bytes),
             _ => account.charge(size_of::<QueuedMessage>() + bytes, 0),
@@ -252,7 +258,8 @@ pub(crate) struct Broker {
     topics: Mutex<BTreeMap<Topic, Subscribers>>,
     /// The recipients of keyspace notifications that were last seen catching up, by mailbox ID.
     backlogged: Mutex<BTreeMap<u64, Weak<Mailbox>>>,
-    /// The position of each group's last keyspace notification.
+    /// The position of each group's last keyspace notification in that group's sequence of them. It reveals
+    /// duplicates and gaps.
     key_event_positions: Mutex<BTreeMap<GroupId, KeyEventPosition>>,
     next_id: AtomicU64,
     /// The memory account to which the payloads of queued messages are charged.
@@ -305,7 +312,8 @@ impl Broker {
     }
 
     /// Delivers the keyspace notifications of a batch that are new to this node. If the node has missed
-    /// earlier ones, it first disconnects every subscriber that might have received them.
+    /// earlier ones, it first disconnects every subscriber that might have received them. `leads_slots`
+    /// says whether this node leads the slots of the batch's keys.
     pub(crate) fn publish_key_events(&self, batch: &KeyEventBatch, leads_slots: bool) {
         let mut positions = self.key_event_positions.lock();
         let known = positions.get(&batch.group).copied();
@@ -410,8 +418,8 @@ impl Broker {
 type Subscribed<'a> = (&'a Topic, &'a Subscribers);
 
 /// Returns the topics that receive the messages of a channel. If matching all patterns would exceed
-/// `PATTERN_STEPS_MAX`, that limit is divided equally among them. Patterns that need more than their part
-/// are skipped, and their subscribers are disconnected.
+/// `PATTERN_STEPS_MAX`, that limit is divided equally among those that need a search. Patterns that need
+/// more than their part are skipped, and their subscribers are disconnected.
 fn matching<'a>(
     topics: &'a BTreeMap<Topic, Subscribers>,
     is_shard: bool,
@@ -419,6 +427,8 @@ fn matching<'a>(
 ) -> impl Iterator<Item = Subscribed<'a>> {
     let kind = if is_shard { TopicKind::Shard } else { TopicKind::Channel };
     let direct = topics.get_key_value(&(kind, channel.clone()));
+
+    // Topics are sorted by kind, and `Pattern` directly precedes `Shard`, so this range has all patterns.
     let patterns = topics
         .range((TopicKind::Pattern, Bytes::new())..(TopicKind::Shard, Bytes::new()))
         .take_while(move |_| !is_shard)
@@ -445,6 +455,8 @@ fn disconnect<'a>(topics: impl Iterator<Item = Subscribed<'a>>) {
     }
 }
 
+/// Returns whether a topic can match a channel of keyspace notifications (`__keyspace@…` or
+/// `__keyevent@…`).
 fn may_get_key_events(((kind, name), subscribers): &Subscribed<'_>) -> bool {
     const PREFIX: &[u8] = b"__key";
     match &subscribers.pattern {
@@ -500,7 +512,7 @@ impl Subscriptions {
         self.is_monitor
     }
 
-    /// Subscribes. Returns the number of subscriptions of this kind, or `None` if there are too many.
+    /// Subscribes. Returns the new `count` for this kind, or `None` if there are too many subscriptions.
     pub(crate) fn add(&mut self, kind: TopicKind, name: &[u8]) -> Option<usize> {
         // The name is copied, because the argument would keep the whole read buffer alive.
         let topic = (kind, Bytes::copy_from_slice(name));
@@ -524,7 +536,7 @@ impl Subscriptions {
         Some(self.count(kind))
     }
 
-    /// Unsubscribes. Returns the number of remaining subscriptions of this kind.
+    /// Unsubscribes. Returns the new `count` for this kind.
     pub(crate) fn remove(&mut self, kind: TopicKind, name: &[u8]) -> usize {
         let topic = (kind, Bytes::copy_from_slice(name));
         if self.topics.remove(&topic) {

@@ -1,4 +1,5 @@
-//! Routing on the cluster port: decides whether this node serves a command's keys or redirects the client.
+//! Routing on the cluster port, which speaks the Redis Cluster protocol: decides whether this node serves a
+//! command's keys or redirects the client.
 //!
 //! Routing uses a cached view of slots and leaders, at most `RESP_TOPOLOGY_TTL` old. A stale view is safe:
 //! the groups themselves decide which node serves a key, and a misrouted request is forwarded there.
@@ -56,6 +57,8 @@ pub(crate) fn check(
     let Some(range) = range_of(&topology, slot) else {
         return Err(Value::Error(errors::NOT_SERVED.to_owned()));
     };
+
+    // After `READONLY`, any replica may serve a read outside `MULTI`.
     let replica = session.readonly && !spec.writes() && session.queue.is_none();
     if node.storage().leads(range.group) || replica && range.replicas.contains(&topology.me) {
         return Ok(());

@@ -11,6 +11,7 @@ use quorate_node::{ReadOk, WriteOk};
 use quorate_primitives::Few;
 use quorate_primitives::outcome::Outcome;
 
+/// How many bytes of a client's input an error message quotes, as in Redis.
 const QUOTED_BYTES_MAX: usize = 128;
 
 /// Builds the reply to a read from its per-key results, and takes their entries.
@@ -33,8 +34,8 @@ pub(crate) fn read_reply(
     }
 }
 
-/// Builds the reply to a write from its per-command results. If one failed and any may have been applied, the
-/// outcome of the whole write is unknown.
+/// Builds the reply to a write from the results of its parts, such as one deletion for each key of a `DEL`.
+/// If one failed and any may have been applied, the outcome of the whole write is unknown.
 pub(crate) fn write_reply(
     context: &Context,
     results: impl ExactSizeIterator<Item = Result<WriteOk>>,

@@ -1,4 +1,9 @@
 //! The rows of the command table for connection and server commands.
+//!
+//! As in Redis, an *arity* counts the command's name too, and `-n` means at least `n`. A spec's `group` is
+//! Redis's command category, and `since` the Redis version that introduced the command (empty for a command
+//! of Quorate). The summaries and the `differs` texts, which state differences from Redis, are published in
+//! `docs/reference/redis-compatibility.md`.
 
 use quorate_commands::planners::spec::Property::{
     BypassesQueue, NoMulti, Stateful, SubscriberMode, UnlimitedArgs, WritesAnyKey,
@@ -7,6 +12,8 @@ use quorate_commands::planners::spec::{KeyPositions, NO_FLAGS, Property, Spec};
 
 use super::{EvalVariant, ScriptSource, ServerCommand, TopicKind, subcommand_specs};
 
+/// The properties of the commands that subscribe or unsubscribe: they are refused in `MULTI`, allowed on a
+/// subscribed RESP2 connection, and may have any number of arguments.
 const SUBSCRIPTION: &[Property] = &[NoMulti, SubscriberMode, UnlimitedArgs];
 
 pub(super) const fn server_spec(
@@ -19,6 +26,8 @@ pub(super) const fn server_spec(
     Spec::new(group, name, arity, NO_FLAGS, KeyPositions::NONE).docs(since, "O(1)", summary)
 }
 
+/// Describes a command on shard channels. The channels are declared as keys, so that the cluster port
+/// routes the command by their slot. Only `SPUBLISH` has a fixed arity, and one channel.
 const fn shard_pubsub_spec(name: &'static str, arity: i32, summary: &'static str) -> Spec {
     let channels = if arity > 0 { KeyPositions::ONE } else { KeyPositions::ALL };
     Spec::new("pubsub", name, arity, NO_FLAGS, channels).docs("7.0.0", "O(N) for N subscribers", summary)
@@ -33,6 +42,8 @@ const fn eval_spec(name: &'static str, since: &'static str, summary: &'static st
     )
 }
 
+/// The server commands. `BypassesQueue` marks those that `MULTI` does not queue, and `Stateful` those on
+/// which later commands depend, so that a transient rejection closes the connection.
 pub(super) const COMMANDS: &[(Spec, ServerCommand)] = &[
     (
         server_spec("server", "acl", -2, "6.0.0", "Manage users and their permissions.")

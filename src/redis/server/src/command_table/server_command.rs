@@ -59,12 +59,16 @@ pub(crate) struct EvalVariant {
 /// How the first argument of a call identifies its script.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScriptSource {
+    /// The argument is the script's source code.
     Text,
+    /// The argument is the SHA-1 of a cached script.
     Sha,
+    /// The argument is the name of a function in a loaded library.
     Function,
 }
 
-/// The kind of a subscription.
+/// The kind of a subscription. The order of the variants matters: `pubsub.rs` uses them as array indexes,
+/// and as the bounds of a range of topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKind {
     Channel,

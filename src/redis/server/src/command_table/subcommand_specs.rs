@@ -1,4 +1,11 @@
 //! The rows of the command table for the subcommands of connection and server commands.
+//!
+//! A row has Redis's command category, the name as `command|subcommand`, the arity, the Redis version that
+//! introduced the subcommand, and a summary. As in Redis, the arity counts both names too, and `-n` means
+//! at least `n`. `differs` states a difference from Redis, for `docs/reference/redis-compatibility.md`.
+//!
+//! `WritesMetaGroup` marks a subcommand that may write to the Raft group with the cluster's metadata.
+//! `AllDatabases` marks one that is refused to a user who is limited to some databases.
 
 use quorate_commands::planners::spec::{Property, Spec};
 

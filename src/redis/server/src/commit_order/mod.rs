@@ -38,7 +38,9 @@ pub(crate) const COMMIT_ORDER: u8 = 4;
 
 /// The type tags of the requests between nodes.
 const ANNOUNCE: u8 = 0;
+/// The announced transaction has failed or its outcome is unknown, so no messages follow.
 const CANCEL: u8 = 1;
+/// Carries the messages of a committed transaction.
 const DELIVER: u8 = 2;
 
 /// A `PUBLISH` or `SPUBLISH` of a transaction.
@@ -65,6 +67,7 @@ impl Message {
 /// A committed transaction that was announced to the nodes, which now expect its messages.
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
+    /// The random ID under which the transaction was announced.
     id: u64,
     /// The nodes that confirmed the announcement before the commit. Any other node could deliver out of
     /// order, so it disconnects the subscribers instead.
@@ -74,7 +77,9 @@ pub(crate) struct Publication {
 }
 
 /// Commits a transaction. If it `has_messages` and writes at least one key, it is announced first, and a
-/// successful commit also returns the [`Publication`] to pass to [`publish`].
+/// successful commit also returns the [`Publication`] to pass to [`publish`]. The `latches` (claims on keys
+/// that make other writes wait) and the `delegation` (replies to store for nodes that have forwarded
+/// scripts) are only passed on to the commit.
 pub(crate) async fn write(
     node: &ClusterNode,
     mut txn: Txn,
@@ -104,6 +109,8 @@ pub(crate) async fn write(
         drop(send(node, request(CANCEL, id)));
         return Ok((written?, None));
     };
+
+    // Remove the replies to the added `NextVersion` commands, which the caller must not see.
     let taken = replies.split_off(command_count.min(replies.len()));
     let by_slot: BTreeMap<_, _> = slots.into_keys().zip(taken).collect();
     let version = |key: &Key| match by_slot.get(&key.slot()) {
@@ -172,6 +179,7 @@ pub(crate) async fn publish(
 
     // Wait until the nodes that have delayed the messages deliver them, so that the client's later
     // messages cannot overtake these.
+    // Each node answers this query through `await_delivery`.
     let mut query = vec![COMMIT_ORDER];
     put_u64(&mut query, id);
     let delivery = |from| node.resp_bridge().query_node(from, query.clone().into(), within);
@@ -209,9 +217,14 @@ pub(crate) fn serve(shared: &Arc<RespShared>, mut input: Decoder) -> Result<Byte
             let (nodes, versions, messages): (Vec<NodeId>, Vec<u64>, Vec<Message>) = input.value()?;
             let within_ms: u32 = input.value()?;
             let delay_max = Duration::from_millis(within_ms.into()) * MESSAGE_DELAY_PERCENT / 100;
+
+            // A transaction without versions was not announced, so there is no order to keep. `mutant!`
+            // enables a deliberate bug for testing the tests, and is otherwise false.
             let (is_delayed, counts) = if versions.is_empty() || mutant!(DeliverOnArrival) {
                 (false, messages.iter().map(deliver).collect())
             } else {
+                // This node did not confirm the announcement before the commit. Without the announcement,
+                // the buffer drops the messages, and their subscribers are disconnected.
                 if !shared.node().is_some_and(|node| nodes.contains(&node.id())) {
                     buffer.lock().cancel(id, &deliver);
                 }

@@ -4,7 +4,7 @@
 //! messages of a transaction arrive, all earlier commits on its keys have therefore been announced. The
 //! messages wait until each of those announcements has been followed by its own messages, or cancelled.
 //! They are then delivered in the order of the keys' versions. If the buffer has forgotten an announcement,
-//! the order of its messages is unknown, so they are dropped.
+//! the order of its messages is unknown, so they are dropped, and the caller disconnects their subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,6 +32,7 @@ pub(crate) struct ReorderBuffer {
     sequences: BTreeMap<u64, u64>,
     queues: BTreeMap<Bytes, KeyQueue>,
     next_sequence: u64,
+    /// The sum of the `bytes` of the pending transactions.
     bytes: usize,
 }
 
@@ -41,7 +42,9 @@ struct Pending {
     sender: NodeId,
     keys: Vec<Bytes>,
     announced_at: Instant,
+    /// The estimated memory of the keys and, once they have arrived, of the messages.
     bytes: usize,
+    /// Set when the transaction's messages arrive.
     commit: Option<Commit>,
 }
 
@@ -53,7 +56,9 @@ struct Commit {
     /// The next sequence number when the messages arrived. Transactions from this number on were announced
     /// after this commit, so they commit later and need not be waited for.
     horizon: u64,
+    /// Whether `stop_waiting` has been called for this transaction.
     has_timed_out: bool,
+    /// Takes the number of receivers of each message. Dropping it reports that the messages were dropped.
     counts_tx: oneshot::Sender<Vec<u64>>,
 }
 

@@ -24,6 +24,7 @@ thread_local! {
 #[inline(always)]
 pub(super) fn acquire(buffer: &mut BytesMut) {
     if buffer.capacity() == 0 {
+        // If the pool is empty, the index wraps around and finds no element.
         POOL.with_borrow_mut(|(count, pool)| match pool.get_mut(count.wrapping_sub(1)) {
             Some(last) => {
                 *count -= 1;

@@ -114,7 +114,8 @@ struct Connection {
 }
 
 /// Serves a client until it disconnects, is killed, or `stopping` provides a read deadline. In the last two
-/// cases, pending replies are still sent.
+/// cases, pending replies are still sent. The `ticket` is the connection's claim on the limit of open
+/// connections.
 pub(crate) async fn serve(
     stream: Stream,
     ticket: Ticket,
@@ -206,6 +207,9 @@ impl Connection {
             }
             self.charge_arguments(0, 0);
             self.release_buffers();
+
+            // Before reading the rest of a request, which may be large, wait briefly if the heap is nearly
+            // full.
             if self.has_more_input()
                 && let Some(node) = self.shared.node()
             {
@@ -290,6 +294,7 @@ impl Connection {
         self.arguments_charge.set(bytes + (stored + count) * ARGUMENT_BYTES);
     }
 
+    /// Replies to a command that the parser has refused with an error that leaves the connection usable.
     fn reject(&mut self, error: ProtocolError) {
         self.session.mark_transaction_aborted();
         self.session.commands += 1;
@@ -327,6 +332,7 @@ impl Connection {
         self.session.caller.is_none() && self.shared.node().is_some()
     }
 
+    /// Returns how much input may be buffered before its commands are executed, in bytes.
     fn read_ahead_max(&self) -> usize {
         let is_limited = self.needs_auth() || self.shared.starting.client_memory().is_under_pressure();
         if is_limited { RESP_READ_BYTES } else { RESP_READ_AHEAD_BYTES_MAX }
@@ -379,8 +385,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Executes one run. While the run computes the reply to a heavy read, the socket is watched too, so
-    /// that a connection reset cancels the computation.
+    /// Executes one run. While the run computes the reply to a read of large collections, the socket is
+    /// watched too, so that a connection reset cancels the computation.
     async fn execute_run(&mut self, frames: &[Frame], at: usize) -> usize {
         let client = self.session.client.clone();
         let mut run = pin!(execute_run(&self.shared, &mut self.session, frames, at, &mut self.output));
@@ -526,8 +532,8 @@ impl Connection {
 
     /// Writes as much buffered output to the socket as possible without waiting.
     fn send(&mut self) -> Result<(), CloseReason> {
-        // Invalidation messages queue behind unread replies, so a tracking client gets a shorter write
-        // timeout.
+        // Invalidation messages queue behind unread replies, so a client that uses `CLIENT TRACKING` gets a
+        // shorter write timeout.
         let stall_max =
             if self.session.tracking.is_some() { self.shared.tracker.timeout } else { RESP_STALL_MAX };
 
@@ -601,6 +607,7 @@ impl Connection {
         (!is_exempt).then(|| Instant::now() + Duration::from_secs(timeout_s))
     }
 
+    /// Waits for one event and handles it: a signal, space in the socket, a push message or more input.
     async fn wait(&mut self, mut signals: Pin<&mut impl Future<Output = Signal>>) -> Result<(), CloseReason> {
         if let Some(read_deadline) = self.read_deadline {
             return self.drain_input(read_deadline).await;
@@ -684,6 +691,7 @@ impl Connection {
         self.send()
     }
 
+    /// Makes `output` ready for another reply, which must follow the rest of a partly sent Pub/Sub message.
     fn prepare_output(&mut self) {
         buffers::acquire(&mut self.output);
         if let Some(streamed) = self.streamed.take() {
@@ -743,6 +751,9 @@ impl Connection {
         buffers::release(&mut self.output, &mut self.session.output_charge);
     }
 
+    /// Ends the connection. If the client can still receive the remaining replies, sends them first. It
+    /// then discards input for a while (*lingers*), because closing a socket with unread input would
+    /// destroy them.
     async fn close(&mut self, reason: CloseReason) -> io::Result<()> {
         self.session.tracking = None;
         self.session.subscriptions = None;

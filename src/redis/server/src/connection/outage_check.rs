@@ -23,11 +23,13 @@ use crate::pipeline_needs::{Needs, NeedsCollector};
 /// A pipeline that has been examined, and has not ended yet.
 #[derive(Debug, Default)]
 pub(super) struct CheckedPipeline {
+    /// The groups that the examined commands use.
     needs: Needs,
     /// The number of examined commands that have yet to be executed.
     remaining: usize,
 }
 
+// A *batch* (`frames`) is the part of a pipeline that the connection has parsed at once.
 impl Connection {
     /// Returns whether [`Self::check_outages`] must precede these commands.
     #[inline]
@@ -53,6 +55,8 @@ impl Connection {
             return;
         }
 
+        // A batch of this size may be only the first write of a longer pipeline. Wait for the rest only if
+        // a group is down, which means that it has had no quorum for a whole request timeout.
         let may_continue = self.has_more_input() || frame_bytes >= RESP_PIPELINE_CHUNK_BYTES_MIN;
         if may_continue && groups.iter().any(|&group| router.is_down(group)) {
             self.receive_pipeline().await;
@@ -120,6 +124,8 @@ impl Connection {
 
         let mut queue = self.session.queue.as_ref();
         let mut parsed = frames.iter();
+
+        // Parse copies, because the connection must still parse these commands to execute them.
         let mut parser = self.parser.clone();
         let mut input = self.input.clone();
         let mut count = 0;

@@ -41,6 +41,8 @@ pub(super) fn poll_receive(
     let missing = parser.missing_bytes(input);
     if missing > RESP_READ_BYTES {
         // A large argument is read directly into its final buffer, which grows as data arrives.
+        // Reserve no more than has already arrived, apart from the minimum, so that a client cannot
+        // allocate memory by merely announcing a length.
         input.reserve(missing.min(input.len().max(LARGE_RESERVE_MIN)));
         return pin!(stream.read_buf(input)).poll(cx);
     }

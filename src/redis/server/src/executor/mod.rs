@@ -9,6 +9,10 @@
 //! If a run has a write, its reads and transactions go through the Raft log too, which keeps them in order
 //! (`docs/design/pipelines.md`). A command's plan decides whether it writes, because some commands can do
 //! either.
+//!
+//! To *plan* a command is to translate it into reads or writes of keys, without executing them. A
+//! *read-through loader*, if the namespace has one, fetches missing keys from the *origin*, the database
+//! behind the cache.
 
 mod pop;
 mod prepare;
@@ -81,6 +85,7 @@ pub(crate) async fn execute_run(
         return at + 1;
     };
 
+    // The sequence number of the run's first command on this connection.
     let first = session.commands + 1;
     let client = session.client.id;
     let context = session.context(node.namespaces().databases());
@@ -180,6 +185,7 @@ fn name_of(frame: &Frame) -> &'static str {
     command_table::find(&frame[0]).map_or(UNKNOWN, |entry| entry.spec.name)
 }
 
+/// The name under which traces and the slow log show an unknown command.
 const UNKNOWN: &str = "unknown";
 
 struct Executor<'a> {
@@ -192,7 +198,8 @@ struct Executor<'a> {
     /// When the run began, in ns since the machine booted.
     started_ns: u64,
     deadline: Instant,
-    /// Values that a read-through loader fetched for this run but may not cache.
+    /// Values that a read-through loader fetched for this run but may not cache. They include the
+    /// *bypassed* keys, which were fetched from the origin because their group is unavailable.
     uncached: Option<BTreeMap<Key, LoadedKey>>,
 }
 
@@ -245,6 +252,9 @@ impl Executor<'_> {
 
             self.context.seed = self.session.next_seed();
             let row = entry.map(|entry| entry.row);
+
+            // If the whole `MULTI` block is in this run, it may become one of the run's writes. Otherwise
+            // the run ends, and `EXEC` is executed alone.
             match self.add_to_run(&mut run, entry, frame) {
                 Next::Continue => {}
                 Next::Alone(Alone::Server(ServerCommand::Exec)) if run.multi_at.is_some() => {
@@ -281,18 +291,23 @@ impl Executor<'_> {
     }
 
     /// Sends a run's requests to the node and writes the replies. Returns the number of commands completed.
-    /// Commands that failed only because of the others are left for the next run.
+    /// Commands that failed only because of the others are left for the next run. Each command has one
+    /// `Step`, which says how to build its reply.
     async fn finish(&mut self, run: &mut CommandRun, out: &mut BytesMut) -> usize {
         let has_writes = !run.writes.is_empty();
         let mut found = Vec::new();
         let mut written = Vec::new();
         let first = run.first_command_reads();
+
+        // If all reads belong to one command with several keys, they are read from one state.
         let is_snapshot = first > 1 && first == run.reads.len();
         if has_writes {
             let Completed { results, stop } = self.write(run).await;
             if let Some(stop) = stop {
                 let resumed = run.step_of_write(results.len());
                 run.steps.truncate(resumed);
+
+                // After `OutOfSpace`, the next command needs no space and may succeed in a run of its own.
                 self.resume_after(if stop == Stop::OutOfSpace { 0 } else { resumed });
             }
             written = results;
@@ -348,10 +363,10 @@ impl Executor<'_> {
                     let fill =
                         fill.filter(|fill| matches!(results, [Ok(first)] if !first.is_fresh(fill.refresh)));
                     if fill.is_some() || BuildCost::of_results(results) != BuildCost::Light {
-                        // This reply is slow to build, or it is a miss that must acquire a fill lease. The
-                        // run ends here, and the later reads are repeated. Their results must not stay in
-                        // memory while a slow client reads, and must not be older than the value for which
-                        // this command waits.
+                        // This reply is slow to build, or it is a miss that must acquire a fill lease (the
+                        // exclusive right to load the key). The run ends here, and the later reads are
+                        // repeated. Their results must not stay in memory while a slow client reads, and
+                        // must not be older than the value for which this command waits.
                         let results = found.drain(own).collect();
                         if completed + 1 < commands {
                             blocking::free(found);
@@ -414,6 +429,7 @@ impl Executor<'_> {
         }
     }
 
+    /// Builds the reply to a read that went through the Raft log with the writes of its run.
     fn logged_read_reply(&self, result: Result<WriteOk>, builder: ReadReplyBuilder) -> Value {
         let WriteOk { reply, time_ms, .. } = match result {
             Ok(ok) => ok,
@@ -451,6 +467,7 @@ impl Executor<'_> {
 
         let written = self.node.write_pipeline(&run.writes, order, acknowledge, self.deadline).await;
         for ok in written.results.iter().flatten() {
+            // A write that was acknowledged before its commit has the reply `Done`.
             self.session.has_async_write |= allows_async_ack && matches!(ok.reply, Reply::Done);
             // `WAIT` returns 0 while this flag is set, because an asynchronous write may have been lost.
             // Only a new write clears the flag, so the client must repeat its write, and not only the

@@ -2,7 +2,7 @@
 //!
 //! The keys are read first, so that no log entry is written if all are empty. The pop is then a write with
 //! the condition that its key is still the first that exists. Concurrent pushes and pops cause a conflict
-//! only if they change which key that is.
+//! only if they change which key that is. A pop from a single key needs no condition.
 
 use quorate_api::error::Result;
 use quorate_commands::plan::PopPlan;
@@ -22,6 +22,7 @@ use crate::reply::write_reply;
 
 impl Executor<'_> {
     /// Returns the reply, or `None` if nothing was popped because other clients kept changing the keys.
+    /// `pops` has one plan for each key, in the command's order.
     pub(super) async fn pop(
         &self,
         mut pops: Few<PopPlan>,
@@ -29,6 +30,8 @@ impl Executor<'_> {
         read_deadline: Instant,
     ) -> Result<Option<Value>> {
         let keys: Few<Key> = pops.iter().filter_map(|pop| pop.command.key()).cloned().collect();
+
+        // `mutant!` enables a deliberate bug for testing the tests, and is otherwise false.
         let is_unconditional = keys.len() == 1 || mutant!(PopIgnoresOtherKeys);
         // A pop is a write, so its reply must not be stale even if the client accepts stale reads.
         let consistency = match self.session.read_consistency() {
@@ -41,6 +44,8 @@ impl Executor<'_> {
                 keys.iter().map(|key| Read::new(key.clone(), consistency, ValuePart::Metadata)).collect();
             let found = self.node.read_many(reads, read_deadline).await;
             let Some(first) = first_present(&found)? else {
+                // The keys may have been read at different times, so finding each one empty does not prove
+                // that they were ever empty together.
                 if is_unconditional || self.is_snapshot(&keys, &found, read_deadline).await? {
                     return Ok(Some(empty_reply));
                 }

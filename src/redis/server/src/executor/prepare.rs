@@ -1,5 +1,9 @@
 //! Validates a command, and adds it to the current run or queues it for `EXEC`. A *run* is a sequence of
 //! consecutive commands that the executor sends to the node as one request.
+//!
+//! To *plan* a command is to translate it into reads or *store commands* (commands of the state machine),
+//! without executing them. In a run with writes, reads go through the Raft log too (*logged reads*), which
+//! keeps them in order.
 
 use bytes::Bytes;
 use quorate_api::error::Result;
@@ -39,6 +43,7 @@ pub(super) enum Next {
 /// A command that is executed alone.
 pub(super) enum Alone {
     Server(ServerCommand),
+    /// A command that runs like a script: on a worker thread, against private copies of its keys.
     Overlay(&'static DataCommand),
     Planned(&'static DataCommand, ExecutionMode, Box<Plan>),
 }
@@ -81,6 +86,9 @@ impl Executor<'_> {
         }
         let is_exec =
             entry.is_some_and(|entry| matches!(entry.kind, CommandKind::Server(ServerCommand::Exec)));
+
+        // As in Redis, `EXEC` with arguments discards the transaction. The metrics count a `Ready` error as
+        // a failed call, and a `Rejected` one as a command that was never called.
         let step = if is_exec && frame.len() > 1 {
             Step::Rejected(transaction::abort(self.session))
         } else if is_admitted && self.session.queue.is_none() {
@@ -286,6 +294,8 @@ impl Executor<'_> {
         }
         // A plan is large, so it is borrowed from this result instead of being moved out of it.
         let mut planned = command.plan(&self.context, arguments);
+
+        // `Shared` and `Conditional` commands can be batched with their neighbours. The other modes cannot.
         let mut mode = ExecutionMode::Shared;
         if let Ok(plan) = &planned {
             databases::check_plan(node, &self.context, plan)?;
@@ -293,8 +303,8 @@ impl Executor<'_> {
             mode = classify(node, spec, arguments, plan, &mut self.session.decoded_charge);
         }
 
-        // For `CACHE.ONCE`, fill in the memory budget and the group of the idempotency record. They depend
-        // on the cluster's state, which a planner does not know.
+        // For `CACHE.ONCE`, fill in the memory budget and the group of the idempotency record (the stored
+        // result that a retry gets). They depend on the cluster's state, which a planner does not know.
         if let Ok(Plan::Write { commands, .. }) = &mut planned
             && let [Command::Idempotent(once)] = &mut commands[..]
         {
@@ -320,8 +330,8 @@ impl Executor<'_> {
                 return Ok(Next::End);
             }
             // A read of keys in several groups can join the run only if it goes through the log, or if the
-            // origin has replaced an unavailable cache. Otherwise it is executed alone, to get a consistent
-            // snapshot.
+            // origin (the database behind the cache) has served keys in place of an unavailable group.
+            // Otherwise it is executed alone, to get a consistent snapshot.
             Ok(Plan::Read { ref mut reads, builder })
                 if mode == ExecutionMode::Shared
                     && (reads.len() == 1

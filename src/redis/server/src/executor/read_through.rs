@@ -16,7 +16,7 @@ use crate::{acl, command_table};
 
 impl Executor<'_> {
     /// Loads the keys that the leading reads of `frames` would miss. Returns how many commands can then be
-    /// executed.
+    /// executed. If `frames` begins with other commands, loads nothing and returns the number of those.
     ///
     /// # Errors
     /// The error reply for the first command, if one of its keys could not be loaded.
@@ -27,6 +27,8 @@ impl Executor<'_> {
         }
 
         let mut keys = Vec::new();
+
+        // For each command, the index in `keys` after its last key.
         let mut ends = Vec::new();
         for frame in frames.iter().take_while(|frame| reads_through(frame)) {
             // A command that will be refused must not cause requests to the origin.

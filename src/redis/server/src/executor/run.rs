@@ -31,11 +31,15 @@ use crate::transaction::{BatchedExec, spans_slots};
 
 /// The work that remains to build the reply of one command in a run.
 pub(super) enum Step {
+    /// The reply is already known.
     Ready(Value),
+    /// The command was refused with this error before its execution.
     Rejected(Value),
+    /// The command was queued for `EXEC`.
     Queued,
     /// The command consumes this many of the run's read results or, if the run has writes, one write
-    /// result. With a `FillPlan`, the command tries to acquire the key's fill lease if it misses.
+    /// result. With a `FillPlan`, a miss makes the command try to acquire the key's fill lease (the
+    /// exclusive right to load it).
     Read(usize, ReadReplyBuilder, Option<Box<FillPlan>>),
     /// The command consumes this many of the run's write results.
     Write(usize, WriteReplyBuilder),
@@ -69,6 +73,7 @@ pub(super) struct CommandRun {
     cross_slot: usize,
     /// How many of those may need a cross-group transaction of their own.
     txns: usize,
+    /// The total size of the store commands.
     write_bytes: usize,
     /// The estimated size of the values that logged reads and transactions return.
     read_bytes: usize,

@@ -22,8 +22,8 @@ struct BatchedCall<'f> {
 }
 
 impl Executor<'_> {
-    /// Executes the leading script calls of `frames`, the first of which is already admitted. Returns how
-    /// many were executed.
+    /// Executes the leading script calls of `frames`, the first of which has already passed the checks of
+    /// `admit` (arity, permissions and routing). Returns how many were executed.
     pub(super) async fn run_scripts(&mut self, frames: &[Frame], out: &mut BytesMut) -> usize {
         let calls = self.script_batch(frames);
         let requests: Vec<(EvalVariant, &[_])> =
@@ -58,6 +58,7 @@ impl Executor<'_> {
         calls
     }
 
+    /// Returns the slot of the first key in `EVAL script numkeys key ...`, or `None` if it declares no key.
     fn first_slot(&self, frame: &Frame) -> Option<Slot> {
         let [_, _, count, key, ..] = &frame[..] else { return None };
         if count == "0" {

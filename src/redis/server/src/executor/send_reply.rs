@@ -37,8 +37,9 @@ impl Executor<'_> {
     }
 
     /// Writes the reply to a read that is slow to build, or that has missed and must acquire the fill lease
-    /// that `fill` describes. If this leaves a `large_reply` in the session, or blocks the session, the
-    /// caller must write no later reply.
+    /// (the exclusive right to load the key) that `fill` describes. If this leaves a `large_reply` in the
+    /// session, or blocks the session, the caller must write no later reply. `row` is the command's index
+    /// in the command table.
     pub(super) async fn send_slow_read(
         &mut self,
         row: Option<usize>,
@@ -47,6 +48,7 @@ impl Executor<'_> {
         fill: Option<Box<FillPlan>>,
         out: &mut BytesMut,
     ) {
+        // A large range of a collection is read piece by piece, so its reply is never built as a whole.
         let range = match &results[..] {
             [Ok(found)] if fill.is_none() => self.node.range_reader(found),
             _ => Ok(None),
@@ -95,13 +97,16 @@ impl Executor<'_> {
     }
 
     async fn send_large(&mut self, mut reply: LargeReply, is_last: bool, out: &mut BytesMut) {
+        // `CLIENT REPLY` has disabled this reply. `write_reply` discards it, so a placeholder suffices.
         if self.session.reply_mode != ReplyMode::On {
             return self.session.write_reply(&Value::Null, out);
         }
-        // The replies of a tracking client are not streamed. Its invalidations are written before and after
-        // the replies of a run, and must not wait for the client to read.
+        // The replies of a client that uses `CLIENT TRACKING` are not streamed. Its invalidations are
+        // written before and after the replies of a run, and must not wait for the client to read.
         let may_stream = is_last && self.session.streams_replies && self.session.tracking.is_none();
         let start = out.len();
+
+        // The loop also ends if the client is disconnected for exceeding the client memory limit.
         while self.session.reserve_output(out.len()) {
             match reply.next_piece().await {
                 Ok(Some(piece)) => out.extend_from_slice(&piece),

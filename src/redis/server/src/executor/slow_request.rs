@@ -46,6 +46,7 @@ impl RunStart {
         request_id: String,
         stats: &RequestStats,
     ) -> SlowRequest {
+        // A run is named after its `EXEC` if it has one, and otherwise after its first command.
         let named = frames.iter().find(|frame| is_command(frame, ServerCommand::Exec)).unwrap_or(&frames[0]);
         let spec = command_table::find(&named[0]).map(|entry| entry.spec);
         let name = spec.map_or(UNKNOWN, |spec| spec.resolve(&named[1..]).unwrap_or(spec).name);
@@ -75,6 +76,9 @@ fn key_of(frame: &Frame) -> Option<&Bytes> {
     let entry = command_table::find(&frame[0])?;
     let keys = entry.spec.resolve(&frame[1..])?.keys;
     let first = keys.first.unsigned_abs() as usize;
+
+    // A `first` of 0 means that there are no keys. A negative one is the position from which to search for
+    // `STREAMS`. With `LAST_FROM_NUMKEYS`, the argument before the first key is the number of keys.
     match keys.first {
         0 => None,
         ..0 => frame.iter().skip(first).skip_while(|arg| !arg.eq_ignore_ascii_case(b"streams")).nth(1),

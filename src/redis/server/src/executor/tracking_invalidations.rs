@@ -1,9 +1,10 @@
 //! Sends a client that uses `CLIENT TRACKING` the invalidations for its own writes, before the replies to
 //! those writes.
 //!
-//! Invalidations normally come from the node's change feed, which is milliseconds behind the leaders. In
-//! that time a client that has just written a key would still read its old cached copy. So after a write
-//! that may affect a cached key, the connection fetches the latest changes of that key's group.
+//! Invalidations normally come from the node's change feed (the stream of all groups' writes), which is
+//! milliseconds behind the leaders. In that time a client that has just written a key would still read its
+//! old cached copy. So after a write that may affect a cached key, the connection fetches the latest
+//! changes of that key's group.
 
 use bytes::BytesMut;
 use quorate_cluster::ClusterNode;
@@ -29,6 +30,8 @@ pub(super) async fn write_invalidations(
         let is_complete = shared.tracker.catch_up(node, &written, deadline).await;
         let replies_end = out.len();
         session.write_queued_messages(&shared.broker, out);
+
+        // Some changes may be missing, so invalidate all keys, which is what `None` means.
         if !is_complete {
             session.write_push(PushMessage::Invalidation(None), &shared.broker, out);
         }

@@ -4,6 +4,9 @@
 //! Scripts and multi-step commands run on an *overlay*: on a worker thread, against private copies of their
 //! keys. The overlay is also the fallback for a write that is too costly for the Raft log, or a pop that
 //! keeps conflicting.
+//!
+//! A blocking command is executed in *attempts*. One that finds nothing sets `Session::blocked`. The
+//! connection then waits, and submits the same command again.
 
 use std::borrow::Cow;
 
@@ -120,6 +123,9 @@ impl Executor<'_> {
                     Err(error) => errors::to_reply(&error),
                 }
             }
+
+            // A write within one group is tried in the Raft log first. `TooCostly` means that it was not
+            // applied.
             Plan::Read { reads, builder } => return Some(self.read_consistent(reads, builder).await),
             Plan::Write { commands, builder } => {
                 if !node.spans_groups(commands.iter().flat_map(Command::keys)) {
@@ -181,6 +187,8 @@ impl Executor<'_> {
         write_reply(&self.context, [written].into_iter(), builder)
     }
 
+    /// Returns the reply to an attempt of `XREADGROUP` that needs no write, because the streams have
+    /// nothing for the consumer group or a read has failed.
     async fn reply_if_idle(&self, command: &Command) -> Option<Value> {
         // A stale read could miss the entry for which the client was woken.
         let reads =

@@ -26,11 +26,12 @@ pub(crate) struct Totals {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct CommandStats {
     pub(crate) calls: u64,
-    /// The total latency of the command's calls, from start to reply. In a batch, every command counts the
-    /// latency of the whole batch.
+    /// The total latency of the command's calls, from start to reply. In a batch (pipelined commands that
+    /// are executed together), every command counts the latency of the whole batch.
     pub(crate) total_us: u64,
     /// The calls by their latency. Bucket `i` has those of up to 2^`i` µs that are in no earlier one.
     pub(crate) latencies: [u64; LATENCY_BUCKETS],
+    /// How often the command was refused before its execution. These are not among the `calls`.
     pub(crate) rejected: u64,
     /// How many of the `calls` returned an error.
     pub(crate) failed: u64,
@@ -84,6 +85,9 @@ impl RespMetrics {
         if sample.is_some_and(|last| at.duration_since(last.at) < RESP_RATE_INTERVAL / 2) {
             return;
         }
+
+        // Summing all counters is skipped while the node is idle. The range includes the extra row for
+        // unknown commands.
         let commands = if self.has_new_calls.swap(false, Relaxed) {
             (0..=command_table::rows()).map(|row| self.command_stats(row).calls).sum()
         } else {
@@ -114,6 +118,8 @@ impl RespMetrics {
 
     fn totals(&self, node: &ClusterNode) -> Totals {
         let errors = self.errors.lock().clone();
+
+        // The extra row counts unknown commands. It is part of the total, but has no name to list.
         let rows = (0..=command_table::rows()).map(|row| (row, self.command_stats(row)));
         let processed = rows.clone().map(|(_, calls)| calls.calls).sum();
         let named =

@@ -30,7 +30,9 @@ struct CommandCounters {
     /// The calls by their latency, as in [`CommandStats::latencies`]. There is no other count of calls, so
     /// the histogram costs a command no additional update.
     latencies: [AtomicU64; LATENCY_BUCKETS],
+    /// The calls that returned an error.
     failed: AtomicU64,
+    /// How often the command was refused before its execution. These do not count as calls.
     rejected: AtomicU64,
     total_us: AtomicU64,
 }
@@ -49,23 +51,27 @@ impl Default for CommandRows {
 #[derive(Debug, Default)]
 pub(crate) struct RespMetrics {
     rows: PerThread<CommandRows>,
-    /// The command latency histogram. Each command is counted with the latency of its batch.
+    /// The command latency histogram. Each command is counted with the latency of its batch (the pipelined
+    /// commands that were executed together).
     latency: RequestHistogram,
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,
     /// The values of the counters when `CONFIG RESETSTAT` was last called.
     reset: Mutex<Totals>,
     rate_sample: Mutex<Option<RateSample>>,
-    /// Whether a call was recorded after the last sample.
+    /// Whether a call was recorded after the last sample of the rates that `INFO` shows.
     has_new_calls: AtomicBool,
+    /// The number of open connections.
     pub(crate) open: AtomicU64,
     pub(crate) accepted: AtomicU64,
     /// The number of connections rejected by the connection limit.
     pub(crate) rejected: AtomicU64,
     /// The number of connections closed because the client did not read its replies.
     pub(crate) stalled: AtomicU64,
+    /// The number of connections closed after a protocol error.
     pub(crate) malformed: AtomicU64,
-    /// When the last warning about a foreign protocol was logged, in ms since boot.
+    /// When the last warning about a foreign protocol, such as HTTP, was logged, in ms since boot. 0 means
+    /// never.
     warned_ms: AtomicU64,
     pub(crate) bytes_in: ShardedCounter,
     pub(crate) bytes_out: ShardedCounter,
@@ -76,6 +82,8 @@ impl RespMetrics {
     pub(crate) fn record_call(&self, row: Option<usize>, reply: &Value, elapsed: Duration) {
         let row = self.row(row);
         let elapsed_us = micros(elapsed);
+
+        // The smallest `bucket` for which 2^`bucket` µs is at least the latency.
         let bucket = (u64::BITS - elapsed_us.saturating_sub(1).leading_zeros()) as usize;
         row.latencies[bucket.min(LATENCY_BUCKETS - 1)].fetch_add(1, Relaxed);
         row.total_us.fetch_add(elapsed_us, Relaxed);

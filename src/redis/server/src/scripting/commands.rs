@@ -1,4 +1,8 @@
 //! `EVAL`, `EVALSHA`, `FCALL`, their `_RO` forms, and `SCRIPT`.
+//!
+//! This file resolves each call to its script, and submits the calls to the script scheduler as a *job*, in
+//! which each call is a *step*. Transactions with scripts, and commands that consist of other commands,
+//! become jobs too.
 
 use std::sync::Arc;
 
@@ -83,6 +87,7 @@ async fn eval_with(
     mut libraries: LibraryView,
     requests: &[(EvalVariant, &[Bytes])],
 ) -> Vec<Value> {
+    // One element for each request: its error, or `None` if it takes the next reply of `scripts`.
     let mut rejections = Vec::with_capacity(requests.len());
     let mut scripts = Vec::with_capacity(requests.len());
     for &(variant, arguments) in requests {
@@ -108,6 +113,9 @@ async fn run(call: &mut Call<'_>, work: Vec<StepWork>) -> Vec<Value> {
     let caller = acl::caller(call.node.authenticator(), call.session, call.context.wall_ms);
     let steps: Vec<_> = work.into_iter().map(|work| JobStep::new(context, work)).collect();
     let job = job(call, caller, steps);
+
+    // Let the leader of the first key run the job, if possible. A client of the cluster port has already
+    // been redirected there.
     if call.session.listener_kind == ListenerKind::Standalone
         && let Some(replies) = forward::run(call.node, &job, &context, call.session.protocol).await
     {
@@ -155,6 +163,7 @@ pub(crate) async fn transaction(
                 StepWork::Ready(Value::OK)
             }
             Some(CommandKind::Data(command)) => StepWork::Data(command, frame[1..].to_vec()),
+            // `Ready` is a step whose reply is already known. Here it is the placeholder.
             _ => Message::from_frame(frame).map_or(StepWork::Ready(Value::OK), StepWork::Publish),
         };
         steps.push(JobStep::new(context, work));
@@ -167,6 +176,8 @@ pub(crate) async fn transaction(
 
 fn job(call: &Call<'_>, caller: Result<Caller, Denied>, steps: Vec<JobStep>) -> ScriptJob {
     let first_key = steps.iter().find_map(|step| step.keys.first());
+
+    // On the cluster port, the job may use only keys in the slot of its first key.
     let slot = first_key.filter(|_| call.session.listener_kind == ListenerKind::Cluster).map(Key::slot);
     let deadline = Instant::now() + call.node.request_timeout();
     ScriptJob::new(Actor { caller, slot, origin: Origin::of(call) }, steps, deadline)

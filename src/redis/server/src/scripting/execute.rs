@@ -5,7 +5,7 @@
 //! buffers their writes. The scheduler commits the overlay afterwards.
 //!
 //! A transaction has one time limit and one reply budget for all its commands. Outside of a transaction,
-//! each command has its own. No command runs past the request deadline of the batch.
+//! each command has its own. If the deadline of the batch passes, the whole batch fails.
 
 use std::sync::Arc;
 
@@ -71,6 +71,8 @@ fn within_limits(
     mut overlay: Box<Overlay>,
     budget: &mut ReplyBudget,
 ) -> (Box<Overlay>, Result<Vec<Value>, LimitExceeded>) {
+    // The time limit is meant for scripts, which may never end. A data command always ends, so it may run
+    // until the batch's deadline.
     let is_single_data_command =
         !job.is_transaction && matches!(steps, [JobStep { work: StepWork::Data(..), .. }]);
     overlay.limit_time(!is_single_data_command);
@@ -109,6 +111,8 @@ fn execute(
     match &step.work {
         StepWork::Ready(reply) => (overlay, Ok(reply.clone())),
         StepWork::Publish(message) => {
+            // The reply is the message's index. After the delivery, the scheduler replaces it with the
+            // number of receivers.
             let reply = overlay.queue_message(message).map_or_else(|error| error, Value::count);
             (overlay, Ok(reply))
         }
@@ -131,6 +135,7 @@ fn execute(
             let result = match result {
                 Ok(reply) => Ok(reply),
                 Err(ScriptFailure::Limit(limit)) => Err(limit),
+                // Unlike in Redis, a script that raises an error changes nothing.
                 Err(ScriptFailure::Error(error)) => {
                     overlay.rollback(start);
                     Ok(error)

@@ -238,6 +238,7 @@ fn forwarded_steps(steps: &[JobStep], with_texts: bool) -> Option<Vec<ForwardedS
     Some(forwarded)
 }
 
+/// Runs a job that another node has forwarded. Returns a response tag, followed by any replies.
 pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
     let not_executed = || Bytes::from_static(&[NOT_EXECUTED]);
     let (Some(node), Ok(request)) = (shared.node(), Decoder::new(message).value::<ForwardRequest>()) else {
@@ -257,6 +258,7 @@ pub(crate) async fn serve(shared: Arc<RespShared>, message: Bytes) -> Bytes {
         databases: node.namespaces().databases(),
         value_bytes_max: shared.config.value_max,
         wall_ms: clock::wall_ms(),
+        // The seed is unused, because each command gets a new one when it is executed.
         seed: 0,
         caller: caller.id(),
     };

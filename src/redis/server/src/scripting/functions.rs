@@ -129,9 +129,9 @@ impl LibraryView {
     }
 }
 
-/// Checks that the user may read and call the libraries of `namespace`. The numbered databases share the
-/// libraries of the default namespace, which every user may call. Any other namespace has its own, which
-/// are refused to a user that is limited to other namespaces.
+/// Checks that the user may read and call the libraries of `namespace` (a database). The databases below
+/// 1024 share the libraries of the default namespace, which every user may call. Any other namespace has
+/// its own, which are refused to a user that is limited to other namespaces.
 fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     if owner_of(namespace) == DEFAULT_NAMESPACE { Ok(()) } else { check_ownership(call, namespace) }
 }
@@ -259,6 +259,7 @@ impl Change {
     /// Changes `all`, which the caller must discard after an error. With `may_repeat`, a change that is
     /// already in effect succeeds.
     fn apply(&self, all: &mut Libraries, namespace: NamespaceId, may_repeat: bool) -> Result<(), Value> {
+        // Redis quotes the name in the "already exists" error of `LOAD`, but not in that of `RESTORE`.
         let (added, policy, quote) = match self {
             Self::Load(library, policy) => (std::slice::from_ref(library), *policy, "'"),
             Self::Restore(libraries, policy) => (&libraries[..], *policy, ""),

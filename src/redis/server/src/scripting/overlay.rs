@@ -93,7 +93,9 @@ pub(super) struct Overlay {
     deadline: Instant,
     /// When the current script or transaction must stop. It is never after `deadline`.
     time_limit: Instant,
+    /// The consistency at which keys are loaded. `Local` reads may be stale, which the commit detects.
     consistency: Consistency,
+    /// The copies of the keys, and the commands that have changed them. Its clock stands still.
     scratch: DryRun,
     /// Pub/sub messages, published only after the commit.
     messages: Vec<Message>,
@@ -107,9 +109,11 @@ pub(super) struct Overlay {
     keys_max: usize,
     /// The total length of the keys in `read_set`. A missing key takes no memory in `scratch`.
     read_key_bytes: u64,
+    /// How many requests have loaded keys. The reads of a single request see one state.
     read_requests: usize,
     /// Whether a key is known to have changed since it was read.
     is_outdated: bool,
+    /// Keeps the fields of hashes from expiring until the commit; see `lock_expiry`.
     expiry_lock: Option<ExpiryLock>,
     /// Whether a key in the read set is a large collection.
     has_large_collections: bool,
@@ -120,7 +124,8 @@ pub(super) struct Overlay {
     fetch_charges: Vec<TransferCharge>,
     /// The size of the largest collection that one command has created. The limits on bytes exempt it.
     largest_result_bytes: usize,
-    /// The number of commands that were sent to other nodes so far, as dry runs on their large collections.
+    /// The number of commands that were sent to other nodes so far, as dry runs (which return the reply and
+    /// change nothing) on their large collections.
     remote_calls: usize,
     /// Whether a command of a Redis Cluster client has named a key outside that client's slot.
     has_left_slot: bool,
@@ -174,6 +179,7 @@ impl Overlay {
         })
     }
 
+    /// Prepares for the next script or command. Those of several clients may share one overlay.
     pub(super) fn begin(&mut self, actor: &Actor, context: Context, is_read_only: bool) {
         self.actor = actor.clone();
         self.context = Context { wall_ms: self.scratch.time_ms(), ..context };
@@ -344,6 +350,8 @@ impl Overlay {
             return Err(too_large.cloned().unwrap_or_else(|| Value::err(detail)));
         }
 
+        // A speculative read may return the value of a transaction that has not committed yet. That is
+        // safe, because reads at `Local` consistency are always validated.
         let is_validated = self.consistency == Consistency::Local;
         let part = if is_validated { ValuePart::Speculative } else { ValuePart::UnlessLarge };
         let read = |key: &Key| Read::new(key.clone(), self.consistency, part.clone());
@@ -368,8 +376,8 @@ impl Overlay {
     /// from it. Otherwise this node's clock would decide whether a Unix expiry time has passed. Call this
     /// before any key is added.
     fn adopt_leader_clock(&mut self, group: GroupId) {
-        // If the group has no replica on this node, use the leader of the meta group instead, because every
-        // node has that group's log.
+        // If the group has no replica on this node, use the leader of the meta group (which stores the
+        // cluster's metadata) instead, because every node has that group's log.
         let replicas = &self.node.storage().replicas;
         let replica = replicas.get(group).or_else(|| replicas.get(META_GROUP));
         let Some(replica) = replica.filter(|replica| !replica.leads()) else { return };
@@ -390,7 +398,9 @@ impl Overlay {
 
         self.read_set.push((key.clone(), found.unchanged()));
         self.read_key_bytes += key.user_key().len() as u64;
-        // A stale read reports the time of the last log entry, which may be a second old.
+        // The copy keeps the TTL that remains at the time of the read, on the group's own clock. A stale
+        // read reports the time of the last log entry, which may be a second old. That time is therefore
+        // advanced, but not up to the expiry time of a key that was read as present.
         let now_ms = found.time_ms.max(self.node.storage().time_of(found.group));
         let before_ms = found
             .entry
@@ -400,6 +410,9 @@ impl Overlay {
         let omitted_version =
             found.entry.as_ref().filter(|entry| entry.is_omitted()).map(|entry| entry.version);
         self.has_large_collections |= omitted_version.is_some();
+
+        // If this node's replica has the omitted collection at the version that was read, share its
+        // elements.
         let local = omitted_version.and_then(|version| self.node.local_collection(&key, version));
         self.is_outdated |= local.as_ref().is_some_and(|local| Some(local.version) != omitted_version);
         let local = local.filter(|local| Some(local.version) == omitted_version);
@@ -454,6 +467,8 @@ impl Overlay {
         if let Command::Set(_) = command {
             growth = growth.max(command.bytes());
         }
+
+        // Only the largest created collection is exempt, so the previous largest is charged in its place.
         if growth > self.largest_result_bytes && self.has_created_collection(command) {
             growth = std::mem::replace(&mut self.largest_result_bytes, growth);
         }
@@ -572,6 +587,7 @@ impl Overlay {
     }
 
     /// Like [`Self::run`], for a command that may be a step of the one that the client has `called`.
+    /// Permissions are checked for the called command.
     fn run_for(
         &mut self,
         called: (&'static Spec, &[Bytes]),
@@ -671,6 +687,7 @@ impl Overlay {
         )
     }
 
+    /// Executes one of the commands of which a multi-step command, such as `SORT`, consists.
     fn step(
         &mut self,
         called: (&'static Spec, &[Bytes]),
@@ -742,7 +759,8 @@ impl Overlay {
 
     /// Commits the buffered writes if every key in the read set is unchanged and the `watched` conditions
     /// hold. Returns `false` on a conflict. Large values are sent to their groups first (*staged*), which
-    /// extends the deadline, but the commit does not begin after `commit_by`.
+    /// extends the deadline, but the commit does not begin after `commit_by`. The `delegation` has the
+    /// replies that the commit stores for the nodes that have forwarded their scripts to this one.
     ///
     /// # Errors
     /// Fails like any write.
@@ -765,6 +783,7 @@ impl Overlay {
             return Err(deadline_exceeded());
         }
 
+        // `mutant!` inserts a deliberate bug for testing the tests, and otherwise does nothing.
         mutant!(TrustDryRuns => self.read_set.retain(|(key, _)| !self.scratch.is_omitted(key)););
         // Reads that are a snapshot need no validation, unless writes depend on them.
         let is_valid = commands.is_empty() && self.is_snapshot();

@@ -23,6 +23,7 @@ pub(super) struct Waiting<T> {
     pub(super) job: T,
     /// Empty unless the job's keys span groups.
     pub(super) shared_keys: Vec<SharedKey>,
+    /// Whether the job must be the only one in its batch, as one with `WATCH`ed keys must.
     pub(super) runs_alone: bool,
 }
 
@@ -44,7 +45,7 @@ struct Queue<T> {
 /// One queue for each running batch, identified by the first key of the job that started it.
 pub(super) struct Queues<T> {
     by_first_key: BTreeMap<Key, Queue<T>>,
-    /// The queue of the running batch that uses each key.
+    /// For each shared key of a running batch, the first key that identifies that batch's queue.
     by_shared_key: BTreeMap<SharedKey, Key>,
 }
 
@@ -60,6 +61,8 @@ impl<T> Queues<T> {
         self.by_first_key.is_empty()
     }
 
+    /// Queues a job behind the batch with which it has a shared key, or else the first key, in common. If
+    /// there is none, starts a queue.
     pub(super) fn push(&mut self, first_key: &Key, job: Waiting<T>) -> Pushed<T> {
         let shared = job.shared_keys.iter().find_map(|key| self.by_shared_key.get(key));
         let Some(queue) = self.by_first_key.get_mut(shared.unwrap_or(first_key)) else {

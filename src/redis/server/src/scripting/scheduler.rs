@@ -60,6 +60,7 @@ pub(super) struct JobStep {
 /// The work that a step performs.
 #[derive(Clone)]
 pub(super) enum StepWork {
+    /// Nothing is executed, because the reply is already known.
     Ready(Value),
     Data(&'static DataCommand, Vec<Bytes>),
     Script(ScriptCall),
@@ -70,13 +71,15 @@ pub(super) enum StepWork {
 
 /// Commands of one client that are committed atomically.
 pub(super) struct ScriptJob {
+    /// The client's identity, and the slot to which it may be confined.
     pub(super) actor: Actor,
     pub(super) steps: Vec<JobStep>,
     /// The conditions of the client's `WATCH`ed keys. If one fails, nothing is applied.
     pub(super) watched: Vec<(Key, Condition)>,
     /// Whether the steps are those of one `MULTI`, and share its limits.
     pub(super) is_transaction: bool,
-    /// Set if another node forwarded the job, and it may write.
+    /// Set if another node forwarded the job, and it may write. The commit then also stores the replies, so
+    /// that the other node can recover them if the response is lost.
     pub(super) delegator: Option<Delegator>,
     pub(super) deadline: Instant,
 }
@@ -103,11 +106,13 @@ enum Contention {
 /// The script scheduler and script cache of a node.
 pub(crate) struct ScriptScheduler {
     threads: Arc<WorkerPool>,
-    /// Limits the bytes of each owner's writes that wait for their commit.
+    /// Limits the bytes of each owner's writes that wait for their commit. An *owner* is a user, whose
+    /// commands on large values count separately from its scripts.
     results: PermitShares<Owner>,
     cache: Mutex<ScriptCache>,
     cache_bytes_max: usize,
     queues: Mutex<Queues<QueuedJob>>,
+    /// Combines concurrent scripts on different keys into shared batches.
     sharing: Sharing,
 }
 
@@ -202,6 +207,7 @@ impl ScriptScheduler {
         }
     }
 
+    /// Executes and commits a job, and returns its replies.
     pub(super) async fn run(self: &Arc<Self>, node: &ClusterNode, job: Arc<ScriptJob>) -> JobReplies {
         // A job that cannot write commits nothing, and in a queue it would delay the writers.
         let first = job.keys().next().filter(|_| !job.is_read_only()).cloned();
@@ -379,7 +385,9 @@ struct ScriptBatch<'a> {
     contention: &'a mut Contention,
     /// The keys that the next attempt will probably access, and loads in one request.
     keys: Vec<Key>,
+    /// The hashes whose fields the next attempt keeps from expiring, because that would cause a conflict.
     expiring_hashes: Vec<Key>,
+    /// How many attempts have got as far as running the jobs.
     runs: usize,
 }
 
@@ -406,6 +414,8 @@ impl OptimisticWork for ScriptBatch<'_> {
     ) -> Result<Attempted<CommittedBatch>, BatchFailure> {
         let Self { scheduler, node, jobs, .. } = *self;
         let commit_by = optimistic.deadline.last_step_at();
+
+        // Every attempt but the first begins with latches.
         let is_first = optimistic.latches.is_none();
 
         // A batch that spans groups and has already had a conflict skips the attempt without latches.
@@ -473,6 +483,7 @@ impl OptimisticWork for ScriptBatch<'_> {
         }
         drop(thread);
 
+        // The time spent on large values does not count towards the request timeout.
         if is_long {
             optimistic.deadline.exclude(started_at.elapsed());
         }
@@ -486,6 +497,7 @@ impl OptimisticWork for ScriptBatch<'_> {
 
         // The commit hit a conflict and changed nothing. If a watched key caused it, the transaction aborts.
         if !watched.is_empty() && !node.are_unchanged(watched, optimistic.deadline.at()).await.unwrap_or(true)
+        // A null array is the reply of an `EXEC` that `WATCH` has aborted.
         {
             return Err(Value::NullArray.into());
         }

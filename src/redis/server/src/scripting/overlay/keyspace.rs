@@ -121,6 +121,9 @@ impl Overlay {
     fn scan_page(&mut self, plan: &ScanPlan) -> Result<Value, Value> {
         let namespace = self.context.namespace;
         let (mut keys, next) = self.other_keys(namespace, &[], plan.cursor, plan.limit)?;
+
+        // A cursor is a position in the scan order, so each of the overlay's keys belongs to exactly one
+        // page.
         let page = plan.cursor..if next == 0 { u64::MAX } else { next };
         let mut own = self.own_keys(namespace);
         own.retain(|key| page.contains(&Position::of(key).to_number()));
@@ -153,6 +156,8 @@ impl Overlay {
     fn random_key(&mut self) -> Result<Value, Value> {
         let namespace = self.context.namespace;
         let stored = self.runtime.block_on(self.node.random_key(namespace, self.scope(), self.deadline));
+
+        // The script may have deleted a key that the overlay holds, so such a key is not accepted here.
         let mut found = self.or_fail(stored)?.filter(|key| !self.scratch.has(key));
         if found.is_none() {
             self.visit_keys(namespace, &[], |keys| {

@@ -10,7 +10,7 @@ use quorate_commands::planners::spec::Spec;
 use quorate_commands::protocol::Value;
 use quorate_lua::MemoryPolicy;
 
-/// The state of the out-of-memory check during one attempt.
+/// The state of the out-of-memory check during one attempt to run and commit a batch of scripts.
 #[derive(Debug, Default)]
 pub(super) struct MemoryCheck {
     /// Whether the current script may run any command, because of its flags or because it has written.
@@ -22,6 +22,8 @@ pub(super) struct MemoryCheck {
 impl MemoryCheck {
     /// Checks a script before it starts.
     pub(super) fn begin_script(&mut self, node: &ClusterNode, policy: MemoryPolicy) -> Result<(), Value> {
+        // `UntilFirstWrite` is the policy of a script without a shebang line. The flags in that line either
+        // `Allow` the script to run when memory is full, or `Deny` it as a whole.
         self.is_exempt = policy != MemoryPolicy::UntilFirstWrite;
         if policy == MemoryPolicy::Deny { self.require_free_memory(node) } else { Ok(()) }
     }

@@ -31,6 +31,7 @@ impl Overlay {
         }
         if self.scratch.is_omitted(key) {
             match part {
+                // These parts need only the metadata.
                 ValuePart::Metadata | ValuePart::UnixTime | ValuePart::UpTo(0) => {}
                 ValuePart::Call(call) => {
                     if let Some(entry) = self.need(key, Some(call))? {
@@ -62,6 +63,7 @@ impl Overlay {
             }
             match command {
                 Command::Delete(_)
+                // These commands need no elements.
                 | Command::Expire(_)
                 | Command::ExpireAt(_)
                 | Command::Persist(_)
@@ -69,6 +71,8 @@ impl Overlay {
                 Command::OnCollection(on) => {
                     if let Some(entry) = self.need(key, Some(&on.call))? {
                         self.scratch.run(command);
+
+                        // The dry run has produced the reply. This records the command for the commit.
                         return Ok(Some(Reply::Collection(entry.value)));
                     }
                 }
@@ -142,6 +146,9 @@ impl Overlay {
             let mut calls = self.scratch.calls_on(key);
             calls.push(call.clone());
             let entry = self.read_current(key, ValuePart::DryRun(calls)).await?;
+
+            // An empty reply means that the dry run was not possible: a command was rejected, the replies
+            // were too large, or the collection became empty.
             if let Some(entry) = entry.filter(|entry| !entry.value.is_empty()) {
                 return Ok(Some(entry));
             }
@@ -159,6 +166,8 @@ impl Overlay {
         Ok(())
     }
 
+    /// Puts the elements of an omitted collection into `scratch`, which has the copies. They count as
+    /// `shared_bytes`, which the limit on copied data exempts.
     fn fill(&mut self, key: &Key, entry: Option<Entry>) {
         self.note_version(key, entry.as_ref());
         let bytes_before = self.scratch.bytes();

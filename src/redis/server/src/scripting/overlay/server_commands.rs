@@ -22,11 +22,12 @@ use crate::scripting::scheduler::timed_out;
 use crate::server::{self, Call, ServerCommand};
 use crate::session::{ListenerKind, Session};
 
-/// The server and the listener through which a job arrived.
+/// The server and the listener through which a job (the scripts of one client) arrived.
 #[derive(Debug, Clone)]
 pub(in crate::scripting) struct Origin {
     shared: Weak<RespShared>,
     pub(super) listener_kind: ListenerKind,
+    /// The server's end of the client's connection.
     local: SocketAddr,
 }
 

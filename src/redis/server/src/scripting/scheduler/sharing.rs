@@ -9,7 +9,8 @@
 //! A shared batch makes one attempt. If anything could make one script delay or fail the others, the batch
 //! is *abandoned*, and each script runs separately in its own queue. That happens only if it is certain
 //! that the batch has not been applied and never will be. No script therefore takes effect twice, and a
-//! script that another node forwarded can still commit under that node's proposal.
+//! script that another node forwarded can still commit under that node's *proposal*, an id that can commit
+//! only once.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -136,6 +137,8 @@ impl ScriptScheduler {
                 open.scripts.push((key, queued));
             },
         );
+
+        // Only the script that opens a batch gets its `execution`.
         if let Some(execution) = execution {
             let scheduler = self.clone();
             let node = node.clone();
@@ -225,6 +228,8 @@ impl OptimisticWork for SharedBatch<'_> {
     ) -> Result<Attempted<Vec<JobReplies>>, BatchFailure> {
         let actor = self.jobs[0].actor.clone();
         let context = self.jobs[0].steps[0].context;
+
+        // The keys are read from this node's replica, which is safe because the commit validates them.
         let overlay =
             Overlay::new(self.node.clone(), optimistic, actor, context, Consistency::Local, SCRIPT_KEYS_MAX);
         let (mut overlay, results) = self.execute(overlay).await?;
