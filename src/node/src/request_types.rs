@@ -56,7 +56,8 @@ pub struct ReadOk {
     pub revision: Revision,
     /// The revision at which a cross-group transaction last committed in the group.
     pub last_cross_group_commit: Revision,
-    /// The group time of the read, in ms. The entry's remaining TTL is its expiry time minus this.
+    /// The group time (the group's replicated clock, by which keys expire) of the read, in ms. The entry's
+    /// remaining TTL is its expiry time minus this.
     pub time_ms: u64,
     /// The consistency level of the read.
     pub consistency: Consistency,
@@ -66,7 +67,8 @@ pub struct ReadOk {
 }
 
 impl ReadOk {
-    /// Returns the result of a read within a transaction, which does not report its group's revision.
+    /// Returns the result of a read within a transaction. A transaction does not report its group's
+    /// revision, so the earliest revision at which the key can have its version stands in for it.
     pub(crate) fn of_txn(
         group: GroupId,
         entry: Option<Entry>,
@@ -103,7 +105,8 @@ pub enum Order {
 }
 
 /// When a write may be acknowledged. A request can require a stronger guarantee than its namespace's
-/// replication mode gives, but cannot weaken it.
+/// replication mode gives, but cannot weaken it. The modes acknowledge a write once it is on the disks of a
+/// majority (`sync`), in the memory of a majority (`semi-sync`), or at the leader (`async`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acknowledge {
     /// After the write is committed and applied, even in an `async` namespace. In a `sync` namespace, which

@@ -27,7 +27,7 @@ use quorate_state::map::SlotSet;
 use serde::{Deserialize, Serialize};
 
 /// Slots are rebalanced automatically once the slot counts of two groups differ by more than the fair share
-/// divided by this number.
+/// (all slots divided by the number of groups) divided by this number.
 const UNEVEN_SHARE: usize = 4;
 
 /// The owner of each slot. Either all slots have an owner or, by default, none has.
@@ -176,6 +176,7 @@ impl SlotTable {
         most - fewest > usize::from(SLOTS) / groups.len().max(1) / UNEVEN_SHARE
     }
 
+    /// Builds a table from the owner of each slot, in slot order.
     fn from_owners(owners: &[GroupId]) -> Self {
         let mut table = Self::default();
         for (slot, &group) in (0..).zip(owners) {

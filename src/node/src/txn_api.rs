@@ -22,9 +22,9 @@ impl Node {
         OptimisticTxn::new(&self.inner.requests.coordinator, deadline)
     }
 
-    /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message if
-    /// this node has replicas of the keys and the values are small. A `local` read would also start a read
-    /// round to keep the staleness low.
+    /// Executes reads that may be arbitrarily stale, because a commit validates them. They send no message
+    /// if this node has replicas of the keys and the values are small. A `local` read would also query the
+    /// leader for a read index, to keep the staleness low.
     pub async fn read_optimistically(&self, reads: Vec<Read>, deadline: Instant) -> Vec<Result<ReadOk>> {
         let Some(found) = self.inner.requests.reader.read_own_replicas(&reads).await else {
             return self.read_many(reads, deadline).await;
@@ -79,11 +79,14 @@ impl Node {
                 return result;
             }
         }
+
+        // Otherwise the transaction takes the ordinary write path, which would wait for these latches.
         drop(latches);
         self.write(Command::Txn(txn), deadline).await
     }
 
-    /// Begins a proposal in a group, for another node to commit.
+    /// Begins a proposal in a group, for another node to commit. This reserves the id under which the group
+    /// stores the result of a delegation.
     pub fn delegate(&self, group: GroupId) -> DelegatedProposal<'_> {
         self.inner.requests.coordinator.delegate(group)
     }

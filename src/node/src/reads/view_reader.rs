@@ -24,17 +24,20 @@ use crate::storage::Storage;
 /// What to do with a view. In a request, the id of the view precedes this.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum ViewRequest {
-    /// Takes a view of a collection at the leader of its group.
+    /// Creates the view, under the request's id, of a collection at the leader of its group.
     Fetch(FetchStart),
-    /// Returns the piece at a cursor.
+    /// Returns the piece at an encoded cursor, whose format the creator of the view defines.
     Piece(Vec<u8>),
+    /// Removes the view.
     Release,
 }
 
 /// The reader of a view. Dropping it releases the view.
 pub struct ViewReader {
     storage: Arc<Storage>,
+    /// The node that has the view.
     pub(crate) node: NodeId,
+    /// The id of the view at that node.
     pub(crate) id: u64,
     /// Whether the pieces travel on the bulk lane, a separate connection for large transfers, where they
     /// delay no ordinary request.
@@ -65,7 +68,7 @@ pub struct Views {
 }
 
 impl Views {
-    /// Returns the reader of a view that exists, or is about to.
+    /// Returns the reader of a view. The caller may create the view afterwards, because it chooses the id.
     pub fn view_reader(&self, node: NodeId, id: u64) -> ViewReader {
         ViewReader { storage: self.router.storage.clone(), node, id, is_bulk: false }
     }

@@ -15,12 +15,15 @@ use crate::txn::{CommitOptions, Work};
 use crate::{Read, ReadOk, WriteOk};
 
 impl Requests {
-    /// Reads keys as of a single point in time. This guarantee does not apply to `local` reads.
+    /// Reads keys as of a single point in time. This guarantee does not apply if any of the reads is
+    /// `local`, or fails.
     pub(crate) async fn read_consistent(&self, reads: &[Read], deadline: Instant) -> Vec<Result<ReadOk>> {
         if reads.iter().any(|read| read.consistency == Consistency::Local) {
             return self.reader.read_many(reads, deadline).await;
         }
         for _ in 0..CONSISTENT_READ_ATTEMPTS_MAX {
+            // What this node knows of the keys before the read often proves that the results belong to one
+            // point in time (`is_snapshot`). Otherwise a second query checks that no key has changed.
             let starts = self.reader.starts_of(reads);
             let results = self.reader.read_many(reads, deadline).await;
             self.reader.revisions.learn(&results);

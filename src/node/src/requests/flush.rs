@@ -24,6 +24,7 @@ use crate::{Requests, Scope};
 type Clear<'a> = &'a (dyn Fn(SlotSet) -> Command + Sync);
 
 impl Requests {
+    /// Deletes the keys of a namespace, or with `None` of all namespaces, in the slots of `scope`.
     pub(crate) async fn flush(
         &self,
         namespace: Option<NamespaceId>,
@@ -68,6 +69,8 @@ impl Requests {
             });
             let parts = parts.filter(|(_, slots)| !slots.is_empty());
             let cleared = parts.map(|(group, slots)| self.clear_slots(command, group, slots, deadline));
+
+            // A group that no longer owns its slots. They are planned again with a newer slot table.
             let mut moves = None;
             for (group, cleared) in all_or_unknown(join_all(cleared).await)? {
                 match cleared {
@@ -97,8 +100,9 @@ impl Requests {
             };
             let kind = match written.replies.first() {
                 Some(Reply::Rejected(Rejection::NotOwner)) => return Ok((group, None)),
-                // A transaction's prepare was ahead of this command in the log. The leader now knows its
-                // locks, so the next attempt waits there until they are released.
+                // The prepare of a cross-group transaction, which locks keys, was ahead of this command in
+                // the log. The leader now knows those locks, so the next attempt waits there until they are
+                // released.
                 Some(Reply::Rejected(Rejection::Locked)) if Instant::now() < deadline => continue,
                 Some(Reply::Rejected(Rejection::Locked)) => ErrorKind::Timeout,
                 Some(Reply::Rejected(Rejection::TooMany)) => ErrorKind::QueueFull,
@@ -117,7 +121,8 @@ fn clear_error(error: Error, left: &SlotSet) -> Error {
     if *left == SlotSet::all() { error } else { partly_applied(error) }
 }
 
-/// Collects the results of a change to several groups. If only some failed, the outcome is unknown.
+/// Collects the results of a change to several groups. The outcome of a failure is unknown, unless every
+/// group has reported that it applied nothing.
 fn all_or_unknown<T>(outcomes: Vec<Result<T>>) -> Result<Vec<T>> {
     let all = outcomes.len();
     let mut succeeded = Vec::new();

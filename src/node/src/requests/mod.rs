@@ -32,7 +32,7 @@ pub struct Requests {
     pub views: Arc<Views>,
     /// Writes within one group.
     pub writer: Arc<Writer>,
-    /// The clean-up of transactions.
+    /// Delivers the decisions of cross-group transactions, and decides those whose coordinator has failed.
     pub resolver: Arc<Resolver>,
     /// Cross-group commits.
     pub coordinator: Arc<Coordinator>,
@@ -45,6 +45,9 @@ impl Requests {
         let router = Arc::new(Router::new(storage));
         let reader = Arc::new(Reader::new(router.clone()));
         let views = Arc::new(Views { router: router.clone() });
+
+        // The queue of decisions for the resolver. The writer uses it too, to discard the chunks of a large
+        // value that is no longer needed.
         let (decisions_tx, decisions_rx) = mpsc::channel(TXN_DECISIONS_QUEUED_MAX);
         let writer = Writer::new(router.clone(), decisions_tx.clone());
         let resolver = Arc::new(Resolver::new(writer.clone(), decisions_tx, decisions_rx));

@@ -1,4 +1,5 @@
-//! Sends the namespaces of the cluster metadata to data groups.
+//! Sends the namespaces of the cluster metadata to data groups. Each group keeps its own copy of their
+//! settings, and refuses writes for which that copy is out of date.
 
 use futures_util::future::join_all;
 use quorate_api::error::{Error, ErrorKind, Result};

@@ -41,6 +41,7 @@ use crate::{Acknowledge, Completed, Few, Order, Stop, WriteOk};
 /// Consecutive pending commands that take effect in one step.
 #[derive(Debug, Default)]
 struct Segment {
+    /// The positions of the commands in the pipeline.
     indexes: Few<usize>,
     /// The groups of the keys, sorted. Empty for a single command that spans groups and must commit
     /// separately.
@@ -78,6 +79,9 @@ impl Requests {
 
         let reply_bytes = AtomicUsize::new(0);
         let is_unordered = order == Order::PerGroup || self.may_reorder(writes);
+
+        // Without `ordered_pipelines`, a pipeline that returns stored data is divided too. It does not
+        // count as unordered, so its replies are charged to the client instead of being refused.
         let may_divide = is_unordered || !self.router.storage.config().ordered_pipelines;
         let by_group = if may_divide { self.divide_by_group(writes) } else { None };
         let limit = match (is_unordered, &by_group) {
@@ -141,8 +145,13 @@ impl Requests {
         let mut segment_started_at = started_at;
         let mut deadline = Deadline::new(deadline, self.router.request_timeout());
         let mut results: Vec<Option<Result<WriteOk>>> = writes.iter().map(|_| None).collect();
+
+        // The index of the first command without a result.
         let mut first = 0;
         let mut reply_bytes = 0;
+
+        // The most commands in the next segment. It shrinks after a segment has failed as a whole, and then
+        // doubles again.
         let mut commands_max = BATCH_COMMANDS_MAX;
         let mut charge =
             if matches!(limit, ReplyLimit::ChargeClient) { current_client_buffer() } else { None };
@@ -232,7 +241,8 @@ impl Requests {
         (by_group.len() > 1).then(|| by_group.into_values().collect())
     }
 
-    /// Returns whether the settings allow these writes to take effect in any order across groups. That is
+    /// Returns whether the settings allow these writes to take effect in any order across groups:
+    /// `ordered_pipelines` is off, or none of their namespaces has the replication mode `sync`. That is
     /// never the case if a write returns stored data, because the limit on the size of replies would then
     /// stop each group at a different command.
     fn may_reorder(&self, writes: &[Command]) -> bool {
@@ -288,6 +298,9 @@ impl Requests {
                     }
                     return None;
                 }
+
+                // The transaction was rejected, because its commands in total exceed the limit on replies
+                // or work.
                 Ok(_) => match retry_size(indexes.len(), BatchFault::OverBudget) {
                     Some(smaller) => return Some(smaller),
                     // The segment has only one command. In a transaction of its own, it has a larger budget
@@ -468,8 +481,10 @@ fn groups_of_nested(metadata: &ClusterMetadata, command: &Command) -> Option<Few
     txn.commands.iter().map(group_of).collect()
 }
 
-/// Returns whether a command behaves the same as part of a larger transaction. A transaction with conditions
-/// does not, because a failed condition would reject all other commands too.
+/// Returns whether a command behaves the same as part of a larger transaction. A transaction with
+/// conditions does not, because a failed condition would reject all other commands too. Neither does one
+/// that commits the result of a script or a similar trial execution (`dry_run_epoch`), or names a large
+/// value that was sent in advance (staged).
 fn can_join_txn(command: &Command) -> bool {
     let commands = match command {
         Command::Txn(txn)

@@ -1,8 +1,9 @@
 //! Returns the stored result of an idempotent write that a limit, such as a rate limit or a quota, has
 //! refused before it reached the log.
 //!
-//! The state machine would have found the write's idempotency record. An earlier request with the same
-//! idempotency key may have been applied, so the refusal alone would mislead the client.
+//! An idempotent write has a client-chosen *idempotency key*, under which its group stores the result in a
+//! *record*. An earlier request with the same key may have been applied, and the state machine would have
+//! found its record. The refusal alone would therefore mislead the client.
 
 use quorate_api::error::{Error, ErrorKind, Outcome, Result};
 use quorate_state::command::Command;

@@ -129,7 +129,7 @@ pub(super) fn group_of_command(metadata: &ClusterMetadata, command: &Command) ->
     }
 }
 
-/// Returns whether a response shows that the local slot table is out of date.
+/// Returns whether a response shows that the local slot table, which maps slots to groups, is out of date.
 fn is_misrouted(response: &Result<Replies>, deadline: Instant) -> bool {
     match response {
         Ok(response) => response.replies.iter().any(is_not_owned),
@@ -181,7 +181,8 @@ fn is_locked(reply: &Reply) -> bool {
     matches!(reply, Reply::Rejected(Rejection::Locked))
 }
 
-/// Returns a write's result, or `None` if it was misrouted or hit a locked key and there is time to retry.
+/// Returns a write's result. If it was misrouted or hit a locked key, returns `None` while there is time to
+/// retry, and an error after that.
 fn result_of(result: WriteOk, deadline: Instant) -> Option<Result<WriteOk>> {
     match &result.reply {
         reply if is_not_owned(reply) => moving(result.group, deadline).map(Err),

@@ -16,7 +16,7 @@ use quorate_transport::peer::{CallError, Health, Lane, Service};
 
 use super::Router;
 
-/// The cached leaders of groups that have no replica on this node.
+/// The cached leader of each group. For a group without a replica on this node, it is the only source.
 #[derive(Debug, Default)]
 pub(super) struct LeaderCache {
     all: RwLock<BTreeMap<GroupId, NodeId>>,
@@ -73,8 +73,8 @@ impl Router {
         self.storage.transport.health(node).is_some_and(|health| health.is_quiet())
     }
 
-    /// Returns whether the failure detector suspects a node. This takes longer than
-    /// [`Self::is_unresponsive`].
+    /// Returns whether the failure detector suspects a node, or knows it to be down. A silent node reaches
+    /// this state later than that of [`Self::is_unresponsive`].
     pub(crate) fn has_failed(&self, node: NodeId) -> bool {
         self.storage.transport.health(node).is_some_and(|health| health.is_gone())
     }

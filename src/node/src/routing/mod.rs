@@ -54,11 +54,14 @@ impl<T> Attempt<T> {
     }
 }
 
-/// Knows which group owns a slot, and which node leads a group.
+/// Knows which group owns a slot, and which node leads a group. The owners are in the *slot table*, a part
+/// of the cluster metadata that the *meta group* replicates.
 pub struct Router {
+    /// The id of this node.
     pub(crate) id: NodeId,
     /// The replicas of this node.
     pub storage: Arc<Storage>,
+    /// This node's copy of the cluster metadata.
     pub(crate) metadata: LocalMetadata,
     leaders: LeaderCache,
     outages: Outages,
@@ -75,10 +78,13 @@ impl Router {
         }
     }
 
+    /// Extends a timeout by the round trips that one step of a request may take on the slowest working
+    /// link.
     pub(crate) fn with_round_trips(&self, timeout: Duration) -> Duration {
         self.storage.transport.with_round_trips(timeout)
     }
 
+    /// Returns the local replica of a group, if it is the leader and accepts requests.
     pub(crate) fn local_leader(&self, group: GroupId) -> Option<Arc<Group>> {
         self.storage.replicas.get(group).filter(|replica| self.admit_leading(replica).is_ok())
     }
@@ -88,7 +94,8 @@ impl Router {
     }
 
     /// Calls `attempt` with the probable leader of a group, again and again, until an attempt finishes or
-    /// the deadline passes. It does not wait for a group that [is down](Self::is_down).
+    /// the deadline passes. For a group that [is down](Self::is_down), which means that it has had no
+    /// quorum for a whole request timeout, it fails after `OUTAGE_ATTEMPTS` attempts.
     ///
     /// # Errors
     /// Those of an attempt. Otherwise `no-leader`, `moving` if the group was removed, or `not-ready` if the
@@ -287,12 +294,14 @@ pub(crate) fn attempt_of<T>(response: Forwarded<T>) -> Attempt<T> {
     }
 }
 
+/// Records in the request's trace how long a call to another node took. Only the longest call counts.
 pub(crate) fn record_forwarded(started: Instant) {
     trace::record(|stats| stats.timings.forwarded = stats.timings.forwarded.max(started.elapsed()));
 }
 
-/// Returns when to stop waiting for a key. This leaves time for the refusal to reach the sender, which would
-/// otherwise have to report an unknown outcome.
+/// Returns when to stop waiting for a key that a transaction has locked, or for another precondition of a
+/// request. This leaves time for the refusal to reach the sender, which would otherwise have to report an
+/// unknown outcome.
 pub(crate) fn wait_deadline(deadline: Instant) -> Instant {
     deadline - (left(deadline) / 4).min(KEY_WAIT_MARGIN_MAX)
 }
@@ -330,6 +339,7 @@ pub(crate) fn moving(group: GroupId, deadline: Instant) -> Option<Error> {
     (Instant::now() + ROUTE_PAUSE >= deadline).then(|| error.retry_after_ms(NO_LEADER_RETRY_AFTER_MS))
 }
 
+/// Returns whether a request has met a slot migration or a removed group, and has time to be routed again.
 pub(crate) fn should_reroute(error: &Error, deadline: Instant) -> bool {
     error.kind == ErrorKind::Moving && Instant::now() + ROUTE_PAUSE < deadline
 }
@@ -340,6 +350,7 @@ pub(crate) fn owner_of(metadata: &ClusterMetadata, slot: Slot) -> Result<GroupId
         .ok_or_else(|| Error::not_applied(ErrorKind::NotReady, format!("slot {slot} belongs to no group")))
 }
 
+/// Returns the group that owns all these slots, or `None` if they are in several groups.
 pub(crate) fn common_group(
     metadata: &ClusterMetadata,
     slots: impl Iterator<Item = Slot>,

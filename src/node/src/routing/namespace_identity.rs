@@ -52,7 +52,7 @@ pub(crate) fn uses_names() -> bool {
 }
 
 /// Checks a namespace of the current request against the newest metadata. Returns the epoch of its last
-/// deletion.
+/// deletion, or 0 if it was never deleted.
 #[inline]
 pub(crate) fn check_identity(metadata: &ClusterMetadata, namespace: NamespaceId) -> Result<u64> {
     let deleted_at = metadata.namespace_epochs.deleted_at(namespace);
@@ -62,6 +62,9 @@ pub(crate) fn check_identity(metadata: &ClusterMetadata, namespace: NamespaceId)
         }
         names.are_outdated.get()
     });
+
+    // The ids below `NUMBERED_NAMESPACES` are the numbered Redis databases, which exist again as soon as
+    // they are used. A namespace with a higher id stays deleted.
     if are_outdated == Ok(true) || deleted_at > 0 && namespace >= NUMBERED_NAMESPACES {
         return Err(deleted(namespace));
     }

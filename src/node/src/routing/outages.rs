@@ -2,7 +2,8 @@
 //! (`docs/design/recovery.md`). That includes a request for a key in a healthy group, if the key is locked
 //! by a transaction that waits for a group without a quorum.
 //!
-//! The control plane reports the outages. A wrong report costs only availability.
+//! The control plane reports the outages. A wrong report costs only availability. A cross-group transaction
+//! locks its keys from its *prepare* in each of its groups until its decision arrives there.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -71,6 +72,8 @@ impl Router {
     pub(crate) fn check_write_locks(&self, replica: &Group, batch: &Batch) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| {
             let commands = decode_commands(batch.commands.clone(), batch.count as usize).unwrap_or_default();
+
+            // The last argument selects the transactions whose locks are ignored: all but the stalled one.
             commands
                 .iter()
                 .any(|command| map.view().stays_blocked(command, map.time_ms(), |id| id != stalled))
@@ -90,6 +93,7 @@ impl Router {
         query: &GroupQuery<impl Borrow<Key>>,
     ) -> Forwarded<()> {
         self.check_locks(replica, |map, stalled| {
+            // A lock delays a read only if its transaction writes the key, or keeps it from expiring.
             let is_hidden = |key: &Key| {
                 map.txns().is_locked_by(key, stalled)
                     && map.view().undecided_since(key, map.time_ms()).is_some()
@@ -105,6 +109,8 @@ impl Router {
         })
     }
 
+    /// Refuses a request if `waits_for` says that it needs a key of a stalled transaction, and another
+    /// group of that transaction has had no quorum for half the stall timeout.
     fn check_locks(&self, replica: &Group, waits_for: impl Fn(&TtlMap, TxnId) -> bool) -> Forwarded<()> {
         if self.outages.0.read().is_empty() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! RPC messages between nodes, other than Raft's, and their encodings.
+//! RPC messages between nodes, other than Raft's, and their encodings. Each `Service` constant is the
+//! number by which the transport identifies a kind of request.
 
 mod read;
 #[cfg(test)]
@@ -40,14 +41,16 @@ pub(crate) const METADATA: Service = 45;
 pub const WRITE: Service = 24;
 /// Executes a [`GroupRead`].
 pub const READ: Service = 25;
-/// Requests the read indexes of groups that the receiver leads, and executes light queries at them.
+/// Requests the read indexes of groups that the receiver leads, and executes those queries at them whose
+/// results are small.
 pub(crate) const SHARED_READS: Service = 26;
 /// An infrequent request to the control plane. JSON.
 pub const ADMIN: Service = 27;
 /// Takes a frozen view (a copy-on-write clone of a large value), reads a piece of one, or releases one.
 pub(crate) const FROZEN_VIEW: Service = 36;
 
-/// Takes a frozen view of a value for a mirror, at the leader of its group.
+/// Takes a frozen view of a value at the leader of its group, for a mirror (a process that copies changes
+/// to another system).
 pub(crate) const MIRROR_VIEW: Service = 37;
 /// Starts or cancels a wait for the elements of keys, at the leader of their group.
 pub(crate) const BLOCKED_KEYS: Service = 38;
@@ -107,6 +110,7 @@ pub(crate) fn traced<T>(
     wire::decode(body, |input| Ok((input.option(Decoder::bytes)?, read(input)?)))
 }
 
+/// Encodes a `WRITE` request. `timeout_ms` is how long the sender waits for the response.
 pub(crate) fn put_write(
     group: GroupId,
     timeout_ms: u64,
@@ -129,6 +133,7 @@ pub(crate) struct GroupWrite {
     pub(crate) batch: Batch,
 }
 
+/// Decodes the request that `put_write` encoded, after its trace.
 pub(crate) fn write(input: &mut Decoder) -> Result<GroupWrite, DecodeError> {
     let (group, timeout_ms, count, replication, latch) = input.value()?;
     let (request_starts, tag, lock_timeout, is_round) = input.value()?;
@@ -155,6 +160,7 @@ pub fn put_forwarded<T>(response: &Forwarded<T>, put: impl FnOnce(&mut Vec<u8>, 
     })
 }
 
+/// Decodes what `put_forwarded` encoded. `read` decodes a successful result.
 pub(crate) fn forwarded<T>(
     body: Bytes,
     read: impl FnOnce(&mut Decoder) -> Result<T, DecodeError>,

@@ -48,7 +48,8 @@ pub struct GroupResponse {
     pub staleness_ms: Option<u64>,
 }
 
-/// The slots of [`GroupQuery::Count`], which are validated when they are decoded.
+/// The slots of [`GroupQuery::Count`], which counts the keys in ranges of slots. They are validated when
+/// they are decoded.
 #[derive(Deserialize)]
 struct CountedSlots(#[serde(deserialize_with = "slot_spans")] Vec<SlotSpan>);
 

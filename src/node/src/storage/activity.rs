@@ -16,12 +16,12 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Suspends the background tasks, or resumes them at once.
+    /// Slows the background tasks down to one iteration per `IDLE_CHECK_INTERVAL`, or resumes them at once.
     pub fn set_idle(&self, is_idle: bool) {
         self.is_idle.send_if_modified(|was_idle| std::mem::replace(was_idle, is_idle) != is_idle);
     }
 
-    /// Returns whether the background tasks are suspended.
+    /// Returns whether the node is marked as idle.
     pub fn is_idle(&self) -> bool {
         *self.is_idle.borrow()
     }

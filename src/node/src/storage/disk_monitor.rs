@@ -2,9 +2,10 @@
 //!
 //! Only a snapshot lets the log be purged, so the log must always leave enough free space for one. If the
 //! log reaches that limit, writes wait while the node takes the snapshot. That does not count as a
-//! [`Shortage`]. During a shortage, the leader rejects client writes (`disk-full`, not applied). Reads,
-//! Raft's own entries, metadata writes, purges and the entries that only advance group time always
-//! continue. Writes resume automatically at a higher threshold, so that a nearly full disk does not flap.
+//! [`Shortage`]. During a shortage, the leader rejects the client writes that its kind forbids
+//! (`disk-full`, not applied). Reads, Raft's own entries, metadata writes, purges and the entries that only
+//! advance group time (the replicated clock by which keys expire) always continue. Writes resume
+//! automatically at a higher threshold, so that a nearly full disk does not flap.
 //!
 //! If the log or the snapshot store has failed, the node stops instead ([`Storage::watch_disk`]).
 //!
@@ -53,6 +54,7 @@ pub enum Shortage {
 /// The state of the disk at the last check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DiskState {
+    /// The free space that the node may use, or `None` if it could not be measured.
     pub free_bytes: Option<u64>,
     /// The kind of shortage, or `None` if clients may write.
     pub shortage: Option<Shortage>,
@@ -65,22 +67,26 @@ pub struct DiskState {
 /// Monitors the disk that contains the data directory.
 pub struct DiskMonitor {
     dir: PathBuf,
+    /// The thresholds and reserves for this disk.
     pub(crate) plan: DiskPlan,
     /// If the data directory is on a tmpfs, the part of the measured free space that the node must not use,
     /// because it lacks the memory for it.
     withheld_bytes: u64,
     probe: Mutex<Probe>,
     state: Mutex<DiskState>,
-    /// The latest measurements of the node's *volume*: the free disk space plus what its log and snapshots
-    /// use.
+    /// The latest measurements of the node's *volume*, newest first: the free disk space plus what its log
+    /// and snapshots use, in bytes. The largest counts, because a measurement that overlaps a purge misses
+    /// files.
     volume_samples: Mutex<VecDeque<u64>>,
-    /// The bytes of writes that may begin before the disk is checked again.
+    /// The bytes of writes that may begin before the disk is checked again. It is negative if more have
+    /// begun.
     admissible_bytes: AtomicI64,
     /// The bytes of the writes that have begun and are not applied yet.
     bytes_in_flight: AtomicU64,
     /// Notified while the log waits for a snapshot.
     pub(super) needs_purge: Notify,
-    /// The number of consecutive leadership transfer attempts for each group.
+    /// For each group, the number of consecutive attempts to transfer its leadership because of a full
+    /// disk.
     attempts: Mutex<BTreeMap<GroupId, u32>>,
 }
 
@@ -162,8 +168,8 @@ impl DiskMonitor {
         samples.truncate(VOLUME_SAMPLES);
     }
 
-    /// Returns the space that the node has. Space that another program has freed is remembered until the next
-    /// measurement, because the log may use it before then.
+    /// Returns the space that the node has, or `u64::MAX` before the first measurement. Space that another
+    /// program has freed is remembered until the next measurement, because the log may use it before then.
     fn volume_bytes(&self, free_bytes: u64) -> u64 {
         let mut samples = self.volume_samples.lock();
         let Some(newest) = samples.front_mut() else { return u64::MAX };

@@ -13,7 +13,9 @@ const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 /// The sizes of a node's data, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct DataSizes {
+    /// The sum of the *maps*, which are the in-memory data of the node's replicas.
     pub(super) all_maps: u64,
+    /// The largest of those maps. Snapshots are taken one at a time, so this bounds the next one.
     pub(super) largest_map: u64,
     /// The stored bytes of the current snapshots. They exceed the maps after keys were deleted.
     pub(super) snapshots: u64,
@@ -73,6 +75,7 @@ fn bytes_in(dir: &Path) -> u64 {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => bytes += bytes_in(&entry.path()),
+            // `blocks` counts in units of 512 bytes, whatever the block size of the file system.
             Ok(metadata) => bytes += metadata.blocks() * 512,
             Err(_) => {}
         }

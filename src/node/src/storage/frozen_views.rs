@@ -2,9 +2,10 @@
 //! streamed replies, backups and slot migrations read over several requests
 //! (`docs/design/large-values.md`).
 //!
-//! A view shares its pages with the map, so it costs nothing until its keys are written or deleted. The
-//! pages that only views retain are measured periodically, count towards the node's memory, and are
-//! limited. Readers have only an ID, so a view can be dropped even if its reader has stalled.
+//! A view shares its pages with the *map*, the group's in-memory data, so it costs nothing until its keys
+//! are written or deleted. The pages that only views retain are measured periodically, count towards the
+//! node's memory, and are limited. Readers have only an ID, so a view can be dropped even if its reader has
+//! stalled.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -46,8 +47,9 @@ pub enum Frozen {
 /// What a view is for, which determines its limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A streamed reply, a collection that another node fetches, or a mirror's transfer. Clients cause
-    /// these, so they may retain only a part of the memory.
+    /// A streamed reply, a collection that another node fetches, or a transfer to a mirror (a process that
+    /// copies changes to another system). Clients cause these, so they may retain only a part of the
+    /// memory.
     Client,
     /// A backup reads the view.
     Backup,
@@ -108,13 +110,14 @@ pub struct FrozenViews {
     /// Each view by its ID, with the time of its last use.
     views: Mutex<BTreeMap<u64, (Arc<FrozenView>, Instant)>>,
     retained_bytes: AtomicU64,
-    /// Locked during [`Self::enforce_limits`].
+    /// Locked during [`Self::enforce_limits`], so that a concurrent call returns at once.
     measuring: Mutex<()>,
 }
 
 /// Views that share all their pages, and so count once.
 struct Sharing {
     purpose: Purpose,
+    /// The bytes that only these views keep in memory.
     bytes: u64,
     ids: Vec<u64>,
 }
@@ -175,6 +178,7 @@ impl FrozenViews {
         blocking::compute(move || (view.encoder.lock())(&view.data, cursor)).await
     }
 
+    /// Returns a view, and restarts its idle timeout.
     fn touch(&self, id: u64) -> Result<Arc<FrozenView>> {
         let mut views = self.views.lock();
         let Some((view, last_used)) = views.get_mut(&id) else {

@@ -40,6 +40,8 @@ impl Storage {
     pub fn check_gaps(&self) {
         let plan = &self.replicas.deps().plan;
         let memory_max = self.config.load().memory_max;
+
+        // Rounding makes changes rare, because each one is reported to the peers.
         let gap_bytes = quorate_alloc::gap_bytes().next_multiple_of(GAP_STEP_BYTES);
         // New data can often use the gaps, as when a follower replaces its map with a snapshot. They count
         // only once the heap has really grown too large, and then until `memory-max` fits again.

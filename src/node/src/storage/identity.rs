@@ -54,7 +54,8 @@ pub struct NodeIdentity {
     /// ended yet, in ms. After a restart, the node does not vote for that long.
     #[serde(default)]
     pub lease_ms: Option<u64>,
-    /// Whether the leader of the meta group has confirmed that the node was removed from the cluster.
+    /// Whether the leader of the meta group, which stores the cluster metadata, has confirmed that the node
+    /// was removed from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_removed: bool,
     /// For each group that this node has left, its *log floor*: the position at which its log ended when it
@@ -123,7 +124,8 @@ pub struct Configured {
 pub struct PendingRecovery {
     /// Whether `quorate repair` has made all its changes to this data directory.
     pub is_applied: bool,
-    /// The ids that the cluster had before this recovery, and during earlier attempts.
+    /// The ids that the cluster had before this recovery, and during earlier attempts. Each recovery gives
+    /// the cluster a new id.
     pub earlier_ids: BTreeSet<String>,
     /// The nodes that remain in the cluster.
     pub survivors: BTreeSet<NodeId>,
@@ -131,9 +133,11 @@ pub struct PendingRecovery {
     pub lost_nodes: BTreeSet<NodeId>,
     /// The groups that had lost their quorum.
     pub recovered_groups: BTreeSet<GroupId>,
-    /// The version that each data group had reached on the survivors.
+    /// For each data group, the highest version (the increasing number of a write to a key) that it had
+    /// reached on the survivors.
     pub versions: BTreeMap<GroupId, u64>,
-    /// A version above all that the lost entries may have assigned.
+    /// A version above all that the lost entries may have assigned. The recovery advances the groups to it,
+    /// so that no version is used twice.
     pub version_floor: u64,
 }
 
@@ -239,8 +243,8 @@ impl IdentityFile {
         Ok(file)
     }
 
-    /// Binds the disk to a cluster, or updates what it remembers about its cluster. The change is durable on
-    /// return.
+    /// Binds the data directory to a cluster, or updates what it remembers about its cluster. The change is
+    /// durable on return.
     ///
     /// # Errors
     /// If the disk belongs to another cluster, or the file cannot be written. The identity in memory is then

@@ -60,7 +60,7 @@ pub type Addresses = BTreeMap<NodeId, String>;
 pub struct MemoryUsage {
     /// The memory that counts towards the node's limit, as last measured.
     pub used_bytes: u64,
-    /// The part of `used_bytes` that the maps use.
+    /// The part of `used_bytes` that the maps (the in-memory data of the replicas) use.
     pub map_bytes: u64,
     /// The highest `used_bytes` since the node started.
     pub peak_bytes: u64,
@@ -104,12 +104,15 @@ pub struct Storage {
     pub snapshots: Snapshots,
     /// Detects a data directory with files from different moments. `None` if the stores are simulated.
     generation: Option<Generation>,
+    /// The state of the snapshots that clients request with `SAVE` and `BGSAVE`.
     saves: Mutex<Saves>,
-    /// The views that clients, backups and migrations are reading.
+    /// The frozen views (copy-on-write clones of data) that clients, backups and migrations are reading.
     pub views: FrozenViews,
+    /// The group whose corrupt or missing snapshot is being fetched from a peer, and the receiver of it.
     pub(crate) repairing: Mutex<Option<(GroupId, SnapshotReceiver)>>,
+    /// Counts the changes of leaders that the replicas have seen.
     pub(crate) leader_changes: LeaderChanges,
-    /// The memory used by the maps, the frozen views and the log, in bytes, as last measured.
+    /// The memory used by the maps, the frozen views, transfers and the log, in bytes, as last measured.
     memory: AtomicU64,
     /// The part of `memory` that the maps use.
     map_bytes: AtomicU64,
@@ -124,12 +127,15 @@ pub struct Storage {
     charged_bytes: Arc<AtomicU64>,
     /// Whether the log failed. If so, this node's state and its disk may differ.
     pub log_failed: AtomicBool,
+    /// Makes the disk monitor check at once, after a proposal has failed.
     pub(crate) check_disk: Notify,
     /// Notified when a replica has been repaired from a peer's snapshot.
     pub repaired: Notify,
+    /// The reason for the node's fatal failure, once there is one.
     pub(crate) failure: watch::Sender<Option<String>>,
     /// The nodes that this node waits for while it has no cluster, as of the last time that it probed them.
     pub bootstrap_wait: Mutex<Option<String>>,
+    /// Whether readiness checks fail, because the node is preparing to shut down.
     draining: AtomicBool,
     /// Whether the node has stopped although its process continues to run. Its remaining requests then end
     /// early.
@@ -243,12 +249,12 @@ impl Storage {
         self.replicas.get(group).is_some_and(|replica| replica.leads())
     }
 
-    /// Returns the open replicas, except that of the meta group.
+    /// Returns the open replicas, except that of the meta group, which stores the cluster metadata.
     pub fn data_groups(&self) -> impl Iterator<Item = Arc<Group>> {
         self.replicas.all().into_iter().filter(|group| group.id() != META_GROUP)
     }
 
-    /// Returns the memory used by this node's maps and log, in bytes, as last measured.
+    /// Returns the memory that counts towards the node's limit, in bytes, as last measured.
     pub fn memory_bytes(&self) -> u64 {
         self.memory.load(Ordering::Relaxed)
     }
@@ -300,7 +306,8 @@ impl Storage {
         self.failure.borrow().clone()
     }
 
-    /// Returns the group time now, in ms, as this node estimates it, or 0 if it has no replica of the group.
+    /// Returns the group time (the group's replicated clock, by which keys expire) now, in ms, as this node
+    /// estimates it, or 0 if it has no replica of the group.
     pub fn time_of(&self, group: GroupId) -> u64 {
         self.replicas.get(group).map_or(0, |replica| replica.now_ms())
     }

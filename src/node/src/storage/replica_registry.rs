@@ -24,8 +24,11 @@ use super::NodeIdentity;
 /// Opens, finds and closes groups.
 #[derive(Debug)]
 pub struct Replicas {
+    /// The node-wide resources that all groups share, such as the log and the snapshot store.
     deps: GroupDeps,
-    /// A time at which this process had locked the disk but opened no group yet.
+    /// A time at which this process had locked the disk but opened no group yet. A replica pauses its
+    /// voting when it opens, because it may have promised a lease before. For the groups that open at the
+    /// start, that pause counts from this time.
     started: Instant,
     /// The open groups. Replaced only while `changing` is locked.
     groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
@@ -42,6 +45,7 @@ pub struct Replicas {
     /// Locked while a group opens or closes, so that no group is ever open twice.
     changing: tokio::sync::Mutex<()>,
     stopping: AtomicBool,
+    /// Wakes the repair task when a group is added to `repairs`.
     pub(crate) repair_soon: Notify,
 }
 
@@ -149,6 +153,8 @@ impl Replicas {
         Ok(())
     }
 
+    /// Saves the floor of a closed replica, and then deletes its data. Does nothing if the replica has
+    /// neither a log nor an earlier floor.
     async fn clear(
         &self,
         id: GroupId,
@@ -258,6 +264,7 @@ impl Replicas {
         }
         drop(groups);
 
+        // Free the maps that were loaded from snapshots in advance, and that no group has taken.
         self.deps.loads.clear();
         failure.into_inner().map_or(Ok(()), Err)
     }

@@ -61,10 +61,11 @@ pub struct SaveStatus {
     pub log_bytes: u64,
 }
 
-/// What the node remembers of its saves.
+/// What the node remembers of its saves. `SaveStatus` describes the fields.
 #[derive(Debug)]
 pub(super) struct Saves {
     saved_ms: u64,
+    /// When the running save began, or `None` if none is running.
     started_at: Option<Instant>,
     last_took: Option<Duration>,
     has_failed: bool,
@@ -147,8 +148,9 @@ impl Storage {
         SaveStatus { saved_ms, running_for, last_took, has_failed, count, changes, log_bytes }
     }
 
-    /// Returns the time of the oldest snapshot, or 0 if snapshots do not count as a save. A backup job that
-    /// waits for `LASTSAVE` would otherwise copy the previous dump.
+    /// Returns the Unix time of the oldest snapshot, in ms, or 0 if a group has taken none. It is also 0 if
+    /// dumps are configured: automatic snapshots write no dump, so a backup job that waits for `LASTSAVE`
+    /// would copy the previous one.
     fn oldest_snapshot_ms(&self) -> u64 {
         let times = self.data_groups().map(|group| self.snapshots.saved_ms(group.id()));
         times.min().filter(|_| self.own_config.dbfilename.is_none()).unwrap_or(0)

@@ -1,10 +1,10 @@
 //! The snapshot policy, which decides when a group needs a snapshot. It only computes: the snapshot
 //! scheduler collects each group's statistics, and takes the snapshots.
 //!
-//! A snapshot writes the whole map, so a group first accumulates as much log as its last snapshot has
-//! bytes, as Redis does before it rewrites its append-only file. One snapshot byte is then written for each
-//! log byte. The log takes at most half of the disk space that the next snapshot leaves, and `snapshot-log`
-//! is the minimum.
+//! A snapshot writes the whole *map*, the group's in-memory data, so a group first accumulates as much log
+//! as its last snapshot has bytes, as Redis does before it rewrites its append-only file. One snapshot byte
+//! is then written for each log byte. The log takes at most half of the disk space that the next snapshot
+//! leaves, and the setting `snapshot-log` is the minimum.
 //!
 //! Log size alone does not limit startup time: a tiny change takes nearly as long to apply as one of a
 //! hundred bytes, and several times longer than loading a key from a snapshot. So a snapshot is also due
@@ -49,12 +49,15 @@ pub(crate) struct GroupStats {
     pub(crate) new_bytes: u64,
     /// The approximate number of changes since the group's last snapshot.
     pub(crate) changes: u64,
+    /// The number of keys in the group.
     pub(crate) keys: u64,
+    /// The bytes by which the map exceeds its smallest size since the last snapshot.
     pub(crate) grown_bytes: u64,
     /// The size of the group's snapshot in bytes, or 0 if it has none.
     pub(crate) snapshot_bytes: u64,
     /// The bytes of the group's whole log.
     pub(crate) log_bytes: u64,
+    /// The current size of the map, in bytes.
     pub(crate) map_bytes: u64,
     /// The time since the group's last snapshot was taken or attempted.
     pub(crate) waited: Duration,
@@ -65,6 +68,7 @@ pub(crate) struct GroupStats {
     pub(crate) in_flight: bool,
     /// Whether the node is being bulk-loaded.
     pub(crate) filling: bool,
+    /// Whether the group's stored snapshot is corrupt.
     pub(crate) corrupt: bool,
 }
 
@@ -109,7 +113,9 @@ impl Policy {
         stats.waited >= self.interval && stats.is_mostly_obsolete()
     }
 
-    /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none.
+    /// Returns how urgently a group needs a snapshot (highest first), or `None` if it needs none. Normally
+    /// that is the factor by which its log, its changes or its waiting time have reached their threshold.
+    /// If writes wait for disk space, it is the bytes of new log, which rank above any usual factor.
     pub(crate) fn urgency(&self, stats: &GroupStats) -> Option<f64> {
         let paused = stats.failures > 0 && stats.waited < pause_after(stats.failures);
         // A corrupt snapshot is replaced first. The map in memory is intact, and everything that needs the
@@ -141,6 +147,9 @@ impl Policy {
 
         let by_log = (stats.new_bytes as f64 / bytes as f64).max(stats.changes as f64 / changes as f64);
         let by_time = stats.waited.as_secs_f64() / self.interval.as_secs_f64();
+
+        // Time alone makes a snapshot due only if it is worth writing: the new log is not negligible, or
+        // the snapshot would free much space.
         let has_halved = stats.map_bytes < stats.snapshot_bytes / 2;
         let worth = stats.new_bytes >= stats.snapshot_bytes / SNAPSHOT_WORTH_DIVISOR
             || has_halved
@@ -150,6 +159,7 @@ impl Policy {
     }
 }
 
+/// Returns the pause after this many consecutive failures. It doubles with each, up to a limit.
 fn pause_after(failures: u32) -> Duration {
     SNAPSHOT_CHECK_INTERVAL.saturating_mul(1 << failures.min(10)).min(SNAPSHOT_RETRY_MAX)
 }

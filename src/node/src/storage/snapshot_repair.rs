@@ -99,6 +99,7 @@ impl Storage {
         }
     }
 
+    /// Returns once a whole `REPAIR_STALLED_MAX` has passed without a message of the transfer.
     async fn repair_stalled(&self) {
         let mut before = None;
         loop {
@@ -127,7 +128,8 @@ impl Storage {
         }
     }
 
-    /// Sends a snapshot to the requesting node, and responds once it has been installed.
+    /// Sends a snapshot that covers at least the requested log index to the requesting node, and responds
+    /// once it has been installed.
     pub(crate) fn serve_snapshot_request(
         self: &Arc<Self>,
         from: CallOrigin,

@@ -3,8 +3,9 @@
 //!
 //! # Disk usage
 //!
-//! Let L be `snapshot-log`, and S be `log-segment`. For each group g, let C(g) be the stored size of its
-//! snapshot, and T(g) the larger of C(g) and L.
+//! Let L be the setting `snapshot-log`, and S be `log-segment`, the size of one file of the write-ahead log
+//! (WAL) that all groups share. For each group g, let C(g) be the stored size of its snapshot, and T(g) the
+//! larger of C(g) and L. A group's *map* is its in-memory data.
 //!
 //! - The log always leaves the space for the next snapshot. At that limit, every group with new entries takes
 //!   one.
@@ -54,7 +55,9 @@ use crate::limits::{
 struct LastSnapshot {
     /// When the snapshot was taken, or when the last attempt failed.
     at: Instant,
+    /// The number of failed attempts since the last successful one.
     failures: u32,
+    /// How long the last successful snapshot took.
     took: Duration,
     /// The smallest size of the group's map since the last snapshot, in bytes.
     map_bytes_min: u64,
@@ -77,10 +80,12 @@ pub struct Snapshots {
     taken: Mutex<BTreeMap<GroupId, LastSnapshot>>,
     /// The stored bytes of each group's current snapshot, as last measured.
     bytes: Mutex<BTreeMap<GroupId, u64>>,
+    /// The disk space of the whole snapshot store, as last measured.
     disk_bytes: AtomicU64,
 }
 
 impl Snapshots {
+    /// Records the disk space of the whole snapshot store.
     pub fn measured(&self, disk_bytes: u64) {
         self.disk_bytes.store(disk_bytes, Ordering::Relaxed);
     }
@@ -152,6 +157,7 @@ impl Storage {
             }
 
             let groups = self.replicas.all();
+            // Fast growth of the maps indicates a bulk load, during which the policy takes fewer snapshots.
             let filling = grown(&before, &self.map_bytes()) >= FILLING_BYTES_MIN;
             let policy = self.snapshot_policy();
             self.forget_closed(&groups);
@@ -228,6 +234,9 @@ impl Storage {
             let headroom_bytes = self.disk.state().log_headroom_bytes;
             for group in self.replicas.all() {
                 group.pace_catch_ups(headroom_bytes);
+
+                // A snapshot is *pinned* while a follower receives it or catches up from it. The log after
+                // it cannot be purged meanwhile.
                 let [_, new_bytes] = group.snapshots().log_bytes_and_new();
                 if (policy.exceeds_retention(new_bytes, headroom_bytes) || deps.log.is_at_space_limit())
                     && group.snapshots().pinned_snapshot_index(policy.retained_bytes()).is_some()
@@ -299,6 +308,7 @@ impl Storage {
     /// Takes a snapshot of a replica. The error says why there is none.
     pub(super) async fn take_snapshot(&self, group: &Group) -> anyhow::Result<()> {
         if let Some(generation) = self.generation.clone() {
+            // The generation number reveals if an older copy of the data directory is unpacked over it.
             blocking::run(move || generation.advance()).await?;
         }
         let started = Instant::now();

@@ -1,5 +1,5 @@
-//! Makes the memory that a transfer between nodes uses outside the maps count towards the node's memory
-//! limit.
+//! Makes the memory that a transfer between nodes uses outside the maps (the in-memory data of the
+//! replicas) count towards the node's memory limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Bytes that count towards the node's memory until this is dropped.
 #[derive(Debug)]
 pub struct TransferCharge {
+    /// The sum of all charges of the node, in bytes.
     total: Arc<AtomicU64>,
+    /// This charge's part of `total`.
     bytes: u64,
 }
 

@@ -5,6 +5,10 @@
 //! run *optimistically* (`optimistic.rs`): this node reads their keys into a scratch map, executes the
 //! command there as a *dry run*, and commits the changes on the condition that the keys are unchanged.
 //! After a conflict, the next attempt first *latches* the keys, which makes other writes to them wait.
+//!
+//! An *idempotent* request (`once` in the code) stores its result in a *record*, from which later copies of
+//! the request get it. It may also have a *fencing token*, the number of a client's lock, and is refused if
+//! that token is stale.
 
 use std::collections::BTreeMap;
 
@@ -100,6 +104,8 @@ impl Coordinator {
         let mut scratch = optimistic.begin_attempt(found.first().map_or(0, |found| found.time_ms));
         let mut watched = Vec::with_capacity(keys.len());
         for (key, mut found) in keys.into_iter().zip(found) {
+            // The read has omitted the elements of a large collection. They are fetched unless the command
+            // only compares or overwrites the key.
             let needs_elements = !only_compares && command.overwritten_key() != Some(&key);
             let mut unchanged = found.unchanged();
             if let Some(&Entry { version, .. }) = found.entry.as_ref().filter(|entry| entry.is_omitted())
@@ -142,6 +148,7 @@ struct DependentWrite<'a> {
     command: &'a Command,
     /// The collections that came from other nodes.
     fetched: BTreeMap<Key, Option<Fetched>>,
+    /// The number of attempts that only staged changes, because too many chunks were left to commit.
     catch_ups: usize,
 }
 
@@ -186,6 +193,8 @@ impl OptimisticWork for DependentWrite<'_> {
             return Ok(if self.catch_ups < CATCH_UP_PASSES_MAX { Attempted::Staged } else { conflict() });
         }
 
+        // The epoch (version) of the namespace settings that the dry run has used. A transaction that comes
+        // from an earlier dry run keeps its own, and a branch that the groups execute needs none.
         let dry_run_epoch = match command {
             _ if branch.is_some() => None,
             Command::Txn(Txn { dry_run_epoch: Some(earlier), .. }) => Some(*earlier),
@@ -201,6 +210,8 @@ impl OptimisticWork for DependentWrite<'_> {
         };
         let Some(written) = written else { return Ok(conflict()) };
 
+        // `Many` means that the changes have committed. The client then gets the reply of the dry run, with
+        // its times converted to the clock of the commit, or for a branch the groups' own replies.
         let reply = match (written.reply, reply) {
             (Reply::Many(replies), Reply::Branched { succeeded, .. }) if branch.is_some() => {
                 Reply::Branched { succeeded, replies }
@@ -266,6 +277,8 @@ async fn store_refusal(
     Ok(written)
 }
 
+/// Returns the command that stores `result` as the request's record. A request that only deletes may use
+/// the reserved part of the memory for records.
 fn record_of(once: &Idempotent, result: Reply) -> StoreResult {
     StoreResult {
         request: once.request.clone(),

@@ -27,8 +27,10 @@ use crate::{Consistency, Latches, ReadOk};
 /// it is dropped.
 pub struct ExpiryLock {
     resolver: Arc<Resolver>,
+    /// The id of the prepared transaction that has the lock.
     id: TxnId,
     groups: Vec<GroupId>,
+    /// Marks that transaction as still coordinated, so that no leader aborts it as overdue.
     _active: ActiveTxn,
 }
 
@@ -41,6 +43,7 @@ impl ExpiryLock {
 
 impl Drop for ExpiryLock {
     fn drop(&mut self) {
+        // The transaction writes nothing, so an abort only releases the lock.
         let groups = std::mem::take(&mut self.groups);
         let abort = DecidedTxn { id: self.id, commits: false, groups };
         self.resolver.resolve_later(abort);

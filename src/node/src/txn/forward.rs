@@ -35,8 +35,9 @@ use crate::routing::{record_forwarded, unknown, wait_deadline};
 use crate::rpc;
 
 impl Coordinator {
-    /// Returns the node whose rounds all requests should join: the leader of the meta group, because it
-    /// reaches a majority. Without one, it is the first node that has not failed.
+    /// Returns the node whose rounds all requests should join: the leader of the meta group (which stores
+    /// the cluster metadata), because it reaches a majority. Without one, it is the first node that has not
+    /// failed.
     pub fn round_node(&self) -> NodeId {
         let router = &self.router;
         let is_usable = |node: &NodeId| *node == router.id || !router.has_failed(*node);
@@ -45,8 +46,9 @@ impl Coordinator {
         leader.filter(is_usable).or_else(first).unwrap_or(router.id)
     }
 
-    /// Commits a request in a commit round. After several `failures`, the request joins this node's own
-    /// rounds, because the other node may be unable to reach its groups.
+    /// Commits a request in a commit round. `failures` counts its earlier attempts that were fenced or
+    /// found no leader. After several, the request joins this node's own rounds, because the other node may
+    /// be unable to reach its groups.
     pub(super) async fn submit(
         &self,
         shares: &Arc<Shares>,
@@ -58,6 +60,9 @@ impl Coordinator {
             // same failure or recovery.
             sleep_until(wait_deadline(deadline).min(Instant::now() + 2 * ROUTE_PAUSE)).await;
         }
+
+        // All nodes fill one queue. A request is charged its size times the number of nodes, so that each
+        // node can take only an equal part of it.
         let nodes = self.router.metadata.with(|metadata| metadata.nodes.len()).unwrap_or(1);
         let charge = (total_bytes(shares) * nodes).min(self.queue_bytes_max);
         let Ok(_charged) = timeout_at(deadline, self.queue_budget.acquire_many(charge as u32)).await else {
@@ -85,6 +90,9 @@ impl Coordinator {
             () = self.await_replacement(node) => Err(CallError::Lost("another node runs the rounds".into())),
         };
         record_forwarded(started_at);
+
+        // A request that never arrived is as safe to send again as a fenced one. The empty arms are the
+        // unknown outcomes, which `recover` settles.
         match response.map(|response| wire::decode(response, read_response)) {
             Ok(Ok(Err(Failure::Error(error)))) if error.outcome == Some(Outcome::Unknown) => {}
             Ok(Ok(result)) => return result,

@@ -23,9 +23,11 @@ use crate::errors::missing_reply;
 pub(crate) struct IdempotentTxn<'a> {
     /// A transaction of which each command has its keys in one group.
     pub(super) txn: &'a Txn,
+    /// The command that stores the record.
     pub(super) store: &'a StoreResult,
     /// Whether the replies to the commands must be added to the result in `store`. Otherwise that is
-    /// complete, because it is a refusal or comes from a dry run.
+    /// complete, because it is a refusal or comes from a dry run (an execution on a scratch copy of the
+    /// keys).
     pub(super) needs_replies: bool,
 }
 
@@ -40,6 +42,9 @@ impl Coordinator {
         deadline: Instant,
     ) -> Result<WriteOk, Failure> {
         let record_group = self.router.group_of(work.store.request.record_key.slot())?;
+
+        // A *share* is the part of the transaction that concerns one group. The record's group always has
+        // one.
         let mut shares = self.shares(work.txn)?;
         shares.entry(record_group).or_default();
         let last_share =
@@ -90,6 +95,8 @@ impl IdempotentTxn<'_> {
                 }
             }
             *replies = by_index.into_values().collect();
+
+            // The record's group inserts its own replies at these positions.
             store.positions.clone_from(&share.indexes);
         }
 

@@ -30,6 +30,7 @@ use crate::rpc::{Declined, Forwarded};
 pub(crate) struct LatchRequest<K = Vec<Key>> {
     group: GroupId,
     id: LatchId,
+    /// The time after which the leader ends the latch, or the wait for it.
     timeout_ms: u64,
     /// A request without keys releases the latch.
     keys: K,
@@ -41,10 +42,12 @@ pub(crate) struct LatchRequest<K = Vec<Key>> {
 /// reads.
 #[derive(Debug)]
 pub struct Latches {
+    /// The id with which the transaction's own writes pass the latches.
     pub(crate) id: LatchId,
     _groups: Vec<GroupLatch>,
 }
 
+/// The latch in one group. Dropping it releases the latch.
 #[derive(Debug)]
 enum GroupLatch {
     Local { _ticket: LatchTicket },
@@ -71,6 +74,7 @@ impl Drop for GroupLatch {
 }
 
 impl Coordinator {
+    /// Latches keys at the leaders of their groups, one group after the other.
     pub(crate) async fn latch(&self, keys: &[Key], deadline: Instant) -> Result<Latches> {
         let mut by_group: BTreeMap<GroupId, Vec<Key>> = BTreeMap::new();
         for key in keys {
@@ -116,6 +120,7 @@ impl Coordinator {
         }
     }
 
+    /// Waits for a latch at this node, for a transaction that the node `holder` runs.
     async fn latch_local(
         &self,
         holder: NodeId,
@@ -133,6 +138,8 @@ impl Coordinator {
             biased;
             ticket = replica.latches().acquire(id, keys) => ticket.map_err(|_| Declined::Error(queue_full(group))),
             () = self.latch_expired(&replica, holder, wait_deadline(deadline)) => {
+                // Report a lost leadership or a stalled transaction, if one of them is the cause, instead
+                // of a plain timeout.
                 self.router.admit_leading(&replica)?;
                 self.router.check_latch_locks(&replica, keys)?;
                 Err(Declined::Error(contention_timeout().group(group)))

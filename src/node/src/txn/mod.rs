@@ -88,8 +88,10 @@ pub struct Coordinator {
     pub(crate) router: Arc<Router>,
     reader: Arc<Reader>,
     views: Arc<Views>,
+    /// Sends the prepares, and the transactions that have only one group.
     writer: Arc<Writer>,
     resolver: Arc<Resolver>,
+    /// The requests that wait for a commit round at this node.
     queue: RoundQueue,
     /// Limits the bytes that this node's requests may occupy in the queue for commit rounds, at whichever
     /// node runs them. A request takes its size times the number of nodes, so that each node gets an equal
@@ -150,7 +152,8 @@ impl Coordinator {
             };
 
             let leaves_conflict_to_caller = match work {
-                // What a script has read is probably outdated by now.
+                // A delegation belongs to a forwarded script. What that has read is probably outdated by
+                // now.
                 Work::Txn(_) if delegation.is_some() => true,
                 // A large value that was copied (staged) to a group in advance does not migrate with its
                 // slot, and only the caller can copy it again.
@@ -162,7 +165,9 @@ impl Coordinator {
             };
 
             forward_failures += u32::from(matches!(failure, Failure::Fenced | Failure::Leaderless(..)));
+
             match failure {
+                // The request, which was forwarded to a commit round, was not applied. Send it again.
                 Failure::Fenced => {}
                 Failure::OverBudget(group) => return Ok(rejected(group, Rejection::OverBudget)),
                 Failure::Rejected(rejected) => return Ok(rejected),
@@ -230,6 +235,9 @@ impl Coordinator {
             return Err(just_migrated().into());
         }
         let participants = Shares::from([from, to].map(|group| (group, GroupShare::default())));
+
+        // The source is prepared first. If that is the ascending order, the prepares may wait for locks as
+        // those of a retry do, which a conflict count of 1 selects.
         let locking = Locking { conflicts: u32::from(from < to), ..locking };
         let prepares = Prepares::begin(self, id, &participants, locking, deadline).await?;
         let popped = prepares.commit_move(moved, from, to).await?.remove(&from).unwrap_or_default();
@@ -255,6 +263,8 @@ impl Coordinator {
         }
     }
 
+    /// Divides a transaction among the groups of its keys, and compresses its values as their namespaces
+    /// require.
     fn shares(&self, txn: &Txn) -> Result<Shares> {
         let from = |namespace| {
             self.router.metadata.with(|metadata| metadata.compress_min_bytes(namespace)).flatten()
@@ -282,7 +292,8 @@ impl Coordinator {
         Ok(shares)
     }
 
-    /// Returns a recent lower bound on a group's time, in ms.
+    /// Returns a recent lower bound on a group's time (its replicated clock), in ms. Each prepare contains
+    /// this time, because a group rejects a prepare that is older than its records of aborts.
     async fn time_of(&self, group: GroupId, deadline: Instant) -> Result<u64, Failure> {
         let own = self.router.storage.replicas.get(group).map(|replica| replica.now_ms());
         match own.max(self.reader.group_times.recent(group, TXN_START_TIME_AGE_MAX)) {
@@ -332,6 +343,8 @@ fn rejected(group: GroupId, rejection: Rejection) -> WriteOk {
     WriteOk { group, time_ms: 0, reply: Reply::Rejected(rejection) }
 }
 
+/// Converts the error of an attempt that is known not to commit, so that it reports that nothing was
+/// applied.
 fn not_applied(mut error: Error) -> Error {
     if error.outcome == Some(Outcome::Unknown) {
         // The attempt was aborted, so the client may retry at once. The cluster need not be down.

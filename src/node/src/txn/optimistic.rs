@@ -56,6 +56,7 @@ pub struct OptimisticTxn<'a> {
     /// The namespace epoch (the version of the namespace settings) at the start of the current attempt. The
     /// dry run uses these settings or newer ones.
     pub namespace_epoch: u64,
+    /// The values that the latest attempt has staged.
     staged: StagedWrites,
 }
 
@@ -69,6 +70,8 @@ impl<'a> OptimisticTxn<'a> {
     /// # Errors
     /// If an attempt fails, or with `timeout`, not applied, if there is no time for another one.
     pub async fn run<W: OptimisticWork>(mut self, mut work: W) -> Result<W::Output, W::Error> {
+        // The number of failed attempts that have extended the deadline. It is limited, because such
+        // attempts could otherwise continue forever.
         let mut extended_attempts = 0;
         loop {
             let began_at = Instant::now();
@@ -79,6 +82,9 @@ impl<'a> OptimisticTxn<'a> {
                 Attempted::Conflict(keys) => keys,
                 Attempted::Staged => continue,
             };
+
+            // If this attempt has extended the deadline, the next one probably will too, so its latches
+            // must last longer.
             let mut latched_until = self.deadline.at();
             if self.deadline != deadline_before {
                 extended_attempts += 1;
@@ -102,7 +108,8 @@ impl<'a> OptimisticTxn<'a> {
         scratch
     }
 
-    /// Returns the commands that commit the changes of a dry run.
+    /// Returns the commands that commit the changes of a dry run. A rename or copy of a large value within
+    /// one group is repeated there, instead of sending the value.
     pub fn changes_of(&self, scratch: &DryRun) -> Vec<Command> {
         scratch.commands_within(|one, other| self.coordinator.router.is_one_group([one, other].into_iter()))
     }

@@ -24,8 +24,8 @@ use crate::writes::admission::check_namespace_quotas;
 
 impl Coordinator {
     /// Returns for each share (one request's commands in this group) why the group would not prepare it on
-    /// its own now, if there is a reason. A key counts as a reason once one transaction has locked or
-    /// latched it for longer than `blocked_after`.
+    /// its own now, if there is a reason. A key counts as a reason once one transaction has locked it, or
+    /// latched it (claimed it in the leader's memory), for longer than `blocked_after`.
     pub(super) async fn precheck(
         &self,
         group: GroupId,
@@ -34,6 +34,7 @@ impl Coordinator {
     ) -> Vec<Option<Failure>> {
         let mut prepares = Vec::with_capacity(shares.len());
         for share in shares {
+            // These prepares are only examined and never proposed, so their transaction id does not matter.
             prepares.push(share.with_results(Command::Prepare(Prepare::lock(TxnId(0), share.txn()))));
         }
         let prepares = &prepares;
@@ -74,6 +75,7 @@ impl Coordinator {
         prepares.iter().map(|prepare| self.obstacle_to(prepare, &replica, blocked_after)).collect()
     }
 
+    /// Returns why this leader would refuse or delay a prepare, or `None` if it would accept it.
     fn obstacle_to(
         &self,
         prepare: &Command,
@@ -95,6 +97,9 @@ impl Coordinator {
         if !prepare.keys().all(|key| owned.contains(key.slot())) {
             return Ok(Some(Failure::Moving(replica.id())));
         }
+
+        // A request that another node has forwarded is *fenced* if that node has already learned that it
+        // was not applied.
         let Command::Delegated(delegated) = prepare else { return Ok(None) };
         Ok(delegated.results.iter().any(|(tag, _)| map.refuses_proposal(tag.id)).then_some(Failure::Fenced))
     }

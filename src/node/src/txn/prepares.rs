@@ -70,11 +70,13 @@ impl PrepareCounts {
 pub(super) struct Prepares<'a> {
     coordinator: &'a Coordinator,
     id: TxnId,
-    /// A time that each participant had reached before the first prepare, in ms.
+    /// A time that each participant's replicated clock had reached before the first prepare, in ms. A group
+    /// rejects a prepare whose time is too old, because its record of an abort may have expired since.
     start_times: BTreeMap<GroupId, u64>,
     locking: Locking,
     deadline: Deadline,
-    /// `None` once the outcome is known.
+    /// Keeps the groups' leaders from resolving the transaction as overdue. `None` once the outcome is
+    /// known.
     active: Option<ActiveTxn>,
     /// The groups to which a prepare has been sent.
     sent: Mutex<Vec<GroupId>>,
@@ -125,6 +127,8 @@ impl<'a> Prepares<'a> {
             if votes.unsent == 0 || votes.refusal.is_some() || votes.doubt.is_some() {
                 break;
             }
+
+            // A large share may have used up much of the time, so give the next one a full timeout.
             if next[0].1.is_large() {
                 self.deadline.renew();
             }
@@ -177,6 +181,8 @@ impl<'a> Prepares<'a> {
     async fn collect_votes(&self, shares: &[(GroupId, &GroupShare)], votes: &mut Votes) {
         let has_locks = shares.len() > 1 || !votes.prepared.is_empty();
         let deadline = self.deadline.at();
+
+        // The groups that have not responded to their prepare yet.
         let mut silent = BTreeSet::new();
         let mut prepares = FuturesUnordered::new();
         for &(group, share) in shares {
@@ -186,6 +192,7 @@ impl<'a> Prepares<'a> {
         }
         votes.unsent -= shares.len();
 
+        // Once set, the failure of a silent group that has turned out to be unavailable.
         let mut outage = None;
         let mut aborting = BTreeSet::new();
         let mut aborts = FuturesUnordered::new();
@@ -196,6 +203,9 @@ impl<'a> Prepares<'a> {
                     silent.remove(&group);
                     votes.record_prepare(group, vote);
                 }
+
+                // One accepted abort decides the transaction. A group refuses the abort if a resolver has
+                // found it prepared, because that resolver may commit.
                 Some((group, is_aborted)) = aborts.next() => match is_aborted {
                     Some(true) => votes.refusal.clone_from(&outage),
                     Some(false) => {}
@@ -243,6 +253,8 @@ impl<'a> Prepares<'a> {
             id: self.id,
             participants: self.participants(),
             start_ms: self.start_times.get(&group).copied().unwrap_or(0),
+            // The commands of a round come from independent pipelines, so each has its own limit on
+            // replies.
             is_pipeline: is_round,
             txn: share.txn(),
         });
@@ -301,7 +313,8 @@ impl<'a> Prepares<'a> {
             remaining.min(self.coordinator.router.with_round_trips(wait)).min(TXN_UNORDERED_WAIT_MAX)
         } else {
             // Ordered prepares cannot deadlock with each other. They can deadlock with a script that holds
-            // latches and reads another key, so this wait is limited too.
+            // latches and reads another key, so this wait is limited too. The limit grows with each
+            // conflict.
             round_lock_timeout.unwrap_or(remaining.min(TXN_OVERDUE * conflicts))
         }
     }

@@ -34,7 +34,9 @@ use crate::writes::{DecidedTxn, Writer};
 pub struct Resolver {
     router: Arc<Router>,
     writer: Arc<Writer>,
+    /// The decisions that wait for delivery.
     queue: mpsc::Sender<DecidedTxn>,
+    /// The other end of `queue`, until `resolve_txns` takes it.
     receiver: Mutex<Option<mpsc::Receiver<DecidedTxn>>>,
     /// For each group, the commit records that it can delete, because all participants of those
     /// transactions have finished.
@@ -168,6 +170,8 @@ impl Resolver {
     }
 
     /// Sends an [`Abort`] to one participant. Returns whether it succeeded, or `None` if that is unknown.
+    /// Only the coordinator sends this. A participant refuses it once a leader's query has found it
+    /// prepared, because that leader may commit.
     pub(super) async fn try_abort(&self, id: TxnId, group: GroupId, deadline: Instant) -> Option<bool> {
         let abort = Batch::new(&[Command::Abort(Abort { id })]);
         let response = self.writer.write_entry(group, abort, deadline).await.ok()?;
@@ -228,6 +232,8 @@ impl Resolver {
             match txn {
                 OverdueTxn::Prepared(_, groups) => drop(task::spawn(self.clone().resolve(group, id, groups))),
                 OverdueTxn::Committed(_, groups) => decided.push(decision(group, id, true, groups)),
+                // An incoming slot migration or a large value whose chunks have stopped arriving. An abort
+                // removes it.
                 OverdueTxn::AbandonedCopy(_) => decided.push(decision(group, id, false, Vec::new())),
             }
         }
@@ -296,8 +302,9 @@ fn decision(group: GroupId, id: TxnId, commits: bool, mut groups: Vec<GroupId>) 
     DecidedTxn { id, commits, groups }
 }
 
-/// Returns the age at which a transaction is overdue. Participants do not know the coordinating node, so a
-/// failure makes all transactions overdue that were prepared up to about that time.
+/// Returns the age at which a transaction is overdue, given the time since the latest failure of a node.
+/// Participants do not know the coordinating node, so a failure makes all transactions overdue that were
+/// prepared up to about that time.
 fn overdue_age(since_failure: Option<Duration>) -> Duration {
     let Some(elapsed) = since_failure else { return TXN_OVERDUE };
     elapsed.saturating_sub(TXN_OVERDUE_AFTER_FAILURE).clamp(TXN_OVERDUE_AFTER_FAILURE, TXN_OVERDUE)

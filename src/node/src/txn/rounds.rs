@@ -42,6 +42,7 @@ use crate::routing::wait_deadline;
 #[derive(Debug, Default)]
 pub(super) struct RoundQueue {
     state: Mutex<QueueState>,
+    /// Notified when requests enter the queue.
     joined: Notify,
 }
 
@@ -49,7 +50,9 @@ pub(super) struct RoundQueue {
 struct QueueState {
     /// The requests, in the order of their arrival.
     waiting: BTreeMap<u64, Request>,
+    /// The number of requests that have arrived, which numbers them.
     arrivals: u64,
+    /// The rounds that begin before this time are prechecked.
     precheck_until: Option<Instant>,
     /// How long the latest round without a conflict took to commit.
     round_duration: Duration,
@@ -59,7 +62,9 @@ struct QueueState {
 
 #[derive(Debug)]
 struct Request {
+    /// The request's key in `QueueState::waiting`.
     number: u64,
+    /// Its commands for each group.
     shares: Arc<Shares>,
     /// After this time the request joins no round, so that its client learns in time that it was not
     /// applied.
@@ -67,7 +72,7 @@ struct Request {
     deadline: Instant,
     /// How long its round waits for keys.
     lock_timeout: Duration,
-    /// The most requests that its round may have.
+    /// The most requests that its round may have. It is lowered after a round was too large.
     round_size_max: usize,
     response: oneshot::Sender<Response>,
 }
@@ -88,8 +93,8 @@ impl Request {
 
 impl RoundQueue {
     /// Commits a request in one of this node's rounds. `shares` has its commands for each group. While
-    /// another transaction has locked or latched one of its keys, the request leaves the queue, pauses, and
-    /// joins again.
+    /// another transaction has locked one of its keys, or latched it (claimed it in the leader's memory),
+    /// the request leaves the queue, pauses, and joins again.
     pub(super) async fn join(&self, shares: Arc<Shares>, deadline: Instant) -> AttemptResult {
         let join_by = wait_deadline(deadline);
         let mut lock_timeout = ROUND_LOCK_TIMEOUT;
@@ -197,7 +202,8 @@ impl Coordinator {
             let round = self.queue.take_round();
             if !round.is_empty() {
                 // Do not wait for a round indefinitely. If all its groups are unavailable, it cannot even
-                // abort, and it must not block the requests for other groups.
+                // abort, and it must not block the requests for other groups. After the timeout, its task
+                // continues.
                 let _ = timeout(self.round_overdue(), task::spawn(self.clone().run_round(round))).await;
             } else {
                 self.queue.joined.notified().await;
@@ -205,9 +211,9 @@ impl Coordinator {
         }
     }
 
-    /// A transaction needs a recent time of each group before it prepares. While this node runs the rounds,
-    /// this task keeps the times of the groups without a local replica recent, so that no write has to read
-    /// one.
+    /// A transaction needs a recent time of each group's replicated clock before it prepares. While this
+    /// node runs the rounds, this task keeps the times of the groups without a local replica recent, so
+    /// that no write has to read one.
     async fn refresh_times(&self) {
         loop {
             sleep(ROUND_TIMES_CHECK_INTERVAL).await;
@@ -233,6 +239,8 @@ impl Coordinator {
 
         let failure = match self.commit_round(&round).await {
             Ok(replies) => return distribute(replies, round),
+            // `Missing` means that the sender of a forwarded request has given it up (fenced it). A round
+            // has no conditions, so any other rejection means that it is too large.
             Err(Failure::Rejected(WriteOk { reply: Reply::Rejected(Rejection::Missing), .. })) => {
                 Failure::Fenced
             }
@@ -259,6 +267,7 @@ impl Coordinator {
             _ => BatchFault::Refused,
         };
 
+        // If the round has only one request, or its outcome is unknown, the failure is final.
         let Some(size) = retry_size(round.len(), fault) else {
             for request in round {
                 request.respond(Err(failure.clone()));

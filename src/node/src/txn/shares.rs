@@ -32,7 +32,8 @@ pub(super) enum Failure {
     /// A group had no reachable leader.
     Leaderless(GroupId, Error),
     Error(Error),
-    /// A forwarded request was not received, or its proposal was refused. It needs new proposal ids.
+    /// A request that was forwarded to another node was not received, or a group has refused the id (the
+    /// *proposal id*) under which it would store the replies. The request can be sent again with new ids.
     Fenced,
     /// A request is too large for a commit round (the transaction that many clients' writes share) in this
     /// group.
@@ -52,13 +53,14 @@ impl From<Error> for Failure {
 /// One group's share of a transaction: the conditions and commands on its keys.
 #[derive(Debug, Clone, Default)]
 pub(super) struct GroupShare {
+    /// The conditions on keys, all of which must hold for the transaction to commit.
     pub(super) watched: Vec<(Key, Condition)>,
     pub(super) commands: Vec<Command>,
-    /// See [`Txn::dry_run_epoch`].
+    /// Set if the commands are the result of a trial execution; see [`Txn::dry_run_epoch`].
     pub(super) dry_run_epoch: Option<u64>,
-    /// See [`Txn::allows_oom`].
+    /// Whether a leader with full memory may still accept the share; see [`Txn::allows_oom`].
     pub(super) allows_oom: bool,
-    /// See [`Txn::unlocks`].
+    /// A read lock that the commit releases; see [`Txn::unlocks`].
     pub(super) unlocks: Option<TxnId>,
     /// The index of each command in the full transaction.
     pub(super) indexes: Vec<usize>,
@@ -110,7 +112,8 @@ pub(super) fn total_bytes(shares: &Shares) -> usize {
     shares.values().flat_map(|share| &share.commands).map(Command::total_bytes).sum()
 }
 
-/// Merges the groups' replies into command order, converting their times to that of the last group.
+/// Merges the groups' replies into command order. Each group has its own clock, so the times in the replies
+/// are converted to that of the last group.
 pub(super) fn merge_replies(mut responses: BTreeMap<GroupId, Replies>, shares: &Shares) -> Result<WriteOk> {
     let (group, time_ms) = responses.last_key_value().map_or((0, 0), |(&group, last)| (group, last.time_ms));
     // Each command belongs to one share, so all of these are overwritten.

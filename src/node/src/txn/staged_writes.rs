@@ -25,7 +25,9 @@ pub(super) struct StagedWrites(Vec<StagedWrite>);
 #[derive(Debug)]
 struct StagedWrite {
     key: Key,
+    /// The copy in the group, which is removed when this is dropped.
     staged: Staged,
+    /// The value as it was sent, with which the next attempt compares its own.
     value: Value,
 }
 
@@ -75,7 +77,8 @@ impl Writer {
             let group = self.router.group_of(set.key.slot())?;
             let at = earlier.iter().position(|write| write.key == set.key && write.staged.group() == group);
             let base = match at.map(|at| earlier.swap_remove(at)) {
-                // A changed string is sent whole.
+                // Only a string has `bytes`. An unchanged string is reused, and a changed one is sent
+                // whole.
                 Some(base) if !value.bytes.is_empty() => {
                     if base.value.bytes == value.bytes && base.value.content == value.content {
                         set.content = Content::Staged(base.staged.id);

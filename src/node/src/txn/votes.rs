@@ -17,6 +17,7 @@ use super::shares::{AttemptResult, Failure};
 pub(super) struct Votes {
     /// The number of participants to which no prepare has been sent.
     pub(super) unsent: usize,
+    /// The replies of the participants that have prepared.
     pub(super) prepared: BTreeMap<GroupId, Replies>,
     /// Set once the attempt can never commit.
     pub(super) refusal: Option<Failure>,
@@ -40,7 +41,8 @@ impl Votes {
         self.doubt.get_or_insert(error);
     }
 
-    /// Returns whether the coordinator can abort on its own, because some participant will never be prepared.
+    /// Returns whether the coordinator can abort on its own: some participant will never be prepared, or
+    /// has accepted an abort.
     pub(super) fn cannot_commit(&self) -> bool {
         self.unsent > 0 || self.refusal.is_some() || mutant!(AbortAlone)
     }
@@ -50,6 +52,8 @@ impl Votes {
         let cannot_commit = self.cannot_commit();
         match (self.refusal, self.doubt) {
             (Some(refusal), _) => (Some(false), Err(refusal)),
+            // Without a failure, a prepare stays unsent only if the caller needed none, as for a move from
+            // an empty list. The attempt then aborts, but its replies are the result.
             (None, None) => (Some(self.unsent == 0), Ok(self.prepared)),
             (None, Some(error)) if cannot_commit => (Some(false), Err(Failure::Error(not_applied(error)))),
             (None, Some(error)) => (None, Err(Failure::Error(error))),

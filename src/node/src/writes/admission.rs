@@ -34,6 +34,7 @@ use crate::routing::Router;
 use crate::rpc::Declined;
 use crate::storage::{Shortage, describe_gaps};
 
+/// The advice in the error for a node whose memory is full.
 const MEMORY_REMEDIES: &str = "delete keys or give them a TTL, raise --memory-max (`quorate config set`), add nodes, \
     or let any key be evicted with `quorate namespace set default --eviction allkeys-s3-fifo` \
     (over HTTP: PATCH /v1/cluster/config or /v1/namespaces/default)";
@@ -51,7 +52,7 @@ pub struct Admission {
     router: Arc<Router>,
     /// The peers whose disks were full in their last reports, at most about two [`REPORT_INTERVAL`]s ago.
     pub full_peers: Mutex<BTreeMap<NodeId, Shortage>>,
-    /// The capacities of the other nodes, from their latest reports.
+    /// The capacities (resources such as memory) of the other nodes, from their latest reports.
     pub capacities: Mutex<BTreeMap<NodeId, Capacity>>,
     /// Whether one of those nodes has a lower memory limit than this one.
     has_smaller_peer: AtomicBool,
@@ -129,6 +130,8 @@ impl Admission {
     /// shares memory with the original, but a snapshot stores both in full.
     fn check_copies_fit_disk(&self, replica: &Group, batch: &Batch) -> Result<(), Declined> {
         let disk = &self.router.storage.disk;
+
+        // While the disk has ample space, the batch need not be decoded.
         if disk.admits(DISK_COPIES_COUNTED_BELOW_BYTES) {
             return Ok(());
         }
@@ -164,8 +167,12 @@ impl Admission {
             if limit >= own.limit || !metadata.groups.get(&group).is_some_and(|nodes| nodes.contains(&node)) {
                 continue;
             }
+
+            // A peer's use is estimated: its log cache, and the data of its groups.
             let groups = metadata.groups.iter().filter(|(_, nodes)| nodes.contains(&node));
             let used = log_cache_bytes(limit) + groups.map(|(&group, _)| bytes_of(group)).sum::<u64>();
+
+            // This compares the free memory, `limit - used`, without a subtraction that could underflow.
             if limit + fullest.used < fullest.limit + used {
                 fullest = NodeMemory { node, used, limit };
             }
@@ -187,6 +194,8 @@ impl Admission {
         // A copy is at most as large as the data, so it always fits while half of the memory is free.
         let may_overflow = used > limit / 2 && used < limit && !replica.quotas().can_evict();
         let copied = || may_overflow.then(|| copied_bytes(replica, batch, chunk_bytes() as u64)).flatten();
+
+        // The first chunk of a large value declares the size of the whole value.
         if let Some(bytes) = Stage::declared_bytes(&batch.commands).or_else(copied) {
             let available = if replica.quotas().can_evict() { limit } else { limit.saturating_sub(used) };
             if bytes > available && replica.quotas().are_known() {
@@ -209,6 +218,9 @@ impl Admission {
         // runtime, the reserve is still a fraction of the memory that the node was started with.
         let provided =
             if node == self.router.id { limit.max(self.router.storage.own_config.memory_max) } else { limit };
+
+        // `Growth::Metadata` covers the commands that store no new values, but may make a key or a stream's
+        // bookkeeping longer. Scripts with Redis's flag `allow-oom` have a larger reserve.
         let allowed =
             if used - limit < provided / MEMORY_RESERVE_DIVISOR { Growth::Metadata } else { Growth::None };
         let has_script_reserve = used - limit < provided / MEMORY_SCRIPT_RESERVE_DIVISOR;
@@ -294,8 +306,8 @@ impl Admission {
         others.chain([(storage.id, storage.memory_limit())]).collect()
     }
 
-    /// Returns the memory that the idempotency records of one group may use, in bytes. The groups on a node
-    /// divide its budget equally.
+    /// Returns the memory that the idempotency records (the stored results of requests that may be
+    /// repeated) of one group may use, in bytes. The groups on a node divide its budget equally.
     pub fn idempotency_budget(&self) -> u64 {
         let memory_limit = if self.has_smaller_peer.load(Ordering::Relaxed) {
             self.memory_limits().into_values().min().unwrap_or(0)

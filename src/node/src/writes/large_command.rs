@@ -70,6 +70,9 @@ impl Writer {
         // Receiving and encoding the command may have used up much of the time.
         let mut deadline = Deadline::new(deadline, self.router.request_timeout());
         deadline.renew();
+
+        // A staged string has at most `VALUE_BYTES_CEILING` bytes. The rest of the command travels in the
+        // final entry.
         let mut head = batch.commands.clone();
         let tail = head.split_off(bytes.min(VALUE_BYTES_CEILING));
         let start = StageStart::Value { bytes: bytes as u64 };
@@ -83,8 +86,8 @@ impl Writer {
             Err(error) => return Err(error),
         };
 
-        // The final entry is never `async`. An `async` write has no proposal id, so a leader change would
-        // make its outcome unknown.
+        // The final entry is never `async` (acknowledged before its commit). An `async` write has no
+        // proposal id, so a leader change would make its outcome unknown. `min` selects the stronger mode.
         let mut apply = Batch::new(&[Command::ApplyStaged(ApplyStaged { id: staged.id, is_txn_step, tail })])
             .with_latch(batch.latch)
             .with_lock_timeout(batch.lock_timeout)
@@ -93,6 +96,9 @@ impl Writer {
         drop(batch);
 
         let written = self.write_alone(group, apply, deadline.at()).await?;
+
+        // `Aborted` means that the group has dropped the chunks. For a step of a cross-group commit, such
+        // as a prepare, the coordinator handles that reply itself.
         if !is_txn_step && written.replies == [Reply::Rejected(Rejection::Aborted)] {
             let detail =
                 format!("the transfer of a write of {bytes} bytes stalled and was aborted; try again");

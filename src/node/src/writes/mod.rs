@@ -1,4 +1,5 @@
-//! Writes within one group, which its leader applies exactly once.
+//! Writes within one group, which its leader applies exactly once. The exception is an `async` write, which
+//! is acknowledged before its commit, and may be lost.
 //!
 //! `Writer::write_group` joins concurrent writes into a batch (`write_batch.rs`). The batch goes to the
 //! leader, and its outcome is recovered if the response is lost (`proposal.rs`). The leader checks its disk

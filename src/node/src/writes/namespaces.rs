@@ -1,8 +1,9 @@
 //! Ensures that a write uses the current settings of its namespaces (`docs/design/metadata.md`).
 //!
-//! A write carries the *epoch* of each namespace's last change, according to this node's metadata. The
-//! leader refuses the write if its group has a different epoch. The node then waits until the side that
-//! lags has caught up, and sends the write again.
+//! Each change to a namespace has an increasing number, its *epoch*. A write carries the epoch of each
+//! namespace's last change, according to this node's metadata. The leader refuses the write if its group
+//! has a different epoch. The node then waits until the side that lags has caught up, and sends the write
+//! again.
 
 use quorate_api::error::Result;
 use quorate_config::namespace::ReplicationMode;
@@ -37,6 +38,8 @@ impl Writer {
             request.namespaces.set_epochs(&metadata.namespace_epochs);
             for &(namespace, _) in request.namespaces.as_slice() {
                 check_identity(metadata, namespace)?;
+
+                // The modes are ordered from the strongest to the weakest, so `min` raises the mode.
                 request.replication = request.replication.min(metadata.replication_of(namespace));
             }
             Ok(())

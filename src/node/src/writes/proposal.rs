@@ -41,6 +41,7 @@ use crate::rpc::{Declined, Forwarded};
 /// The proposals of this process that are waiting for their replies.
 #[derive(Debug)]
 pub(crate) struct Proposals {
+    /// This node, with a random number that distinguishes this process from its earlier ones.
     sender: Sender,
     groups: Mutex<BTreeMap<GroupId, Window>>,
 }
@@ -50,6 +51,7 @@ pub(crate) struct Proposals {
 struct Window {
     /// The sequence number of the first element of `is_pending`.
     first: u64,
+    /// For each sequence number from `first` on, whether its proposal still waits for its replies.
     is_pending: VecDeque<bool>,
     /// Proposals that finished ahead of an older one, since the last tag was issued.
     finished: Vec<u64>,
@@ -69,6 +71,8 @@ impl Proposals {
         Self { sender: Sender { node, incarnation: random::bits64() }, groups: Mutex::default() }
     }
 
+    /// Begins a proposal with the next sequence number. Its tag acknowledges the finished proposals: all
+    /// below the oldest pending one, and a list of later ones.
     pub(crate) fn begin(&self, group: GroupId) -> PendingProposal<'_> {
         let mut groups = self.groups.lock();
         let window = groups.entry(group).or_default();
@@ -110,7 +114,8 @@ impl Drop for PendingProposal<'_> {
 
 impl Writer {
     /// Executes a batch of writes exactly once, in one log entry, at whichever node leads the group. The
-    /// outcome is unknown only if no leader responds before the deadline, or if the batch is `async`.
+    /// outcome is unknown only if it cannot be recovered before the deadline, or if the batch is `async`,
+    /// which means that it is acknowledged before its commit.
     ///
     /// The values in the replies may be compressed. Rejects oversized batches: they fit into no frame, so the
     /// leader would appear unreachable.
@@ -181,6 +186,8 @@ impl Writer {
         let attempt = |node| async move {
             match self.try_write(node, group, batch, deadline).await {
                 Attempt::Finished(Err(error)) => Attempt::Unavailable(error.detail),
+                // The proposal is in the same log entry as the query, or in a transaction that has not
+                // finished.
                 Attempt::Finished(Ok(response))
                     if response.replies == [Reply::Rejected(Rejection::Locked)] =>
                 {
@@ -295,6 +302,8 @@ impl Writer {
             return Err(Declined::NotLeader(None));
         }
 
+        // If the batch executes a large command that was sent in chunks (staged), the checks apply to that
+        // command.
         let staged = staged_batch(&replica, &batch);
         let executed = staged.as_ref().unwrap_or(&batch);
         check_namespace_quotas(&replica, executed)?;

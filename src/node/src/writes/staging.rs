@@ -29,10 +29,12 @@ pub struct Staged {
     /// The ID for `Content::Staged` and `StageStart::ChangesToStaged`.
     pub id: TxnId,
     group: GroupId,
+    /// The header of the first chunk, which says what kind of transfer it is.
     start: StageStart,
     /// The number of chunks that the group has.
     chunks: u64,
-    /// Where to send the abort. `None` if the value is kept for a later request.
+    /// The queue of the transaction resolver, which removes a staged value by an abort of its ID. `None` if
+    /// the value is kept for a later request.
     resolver: Option<mpsc::Sender<DecidedTxn>>,
 }
 
@@ -145,6 +147,7 @@ impl Writer {
         let mut failure = None;
         for result in join_all(writes).await {
             match result.map(|mut written| written.replies.pop()) {
+                // The reply is the number of chunks that the group now has.
                 Ok(Some(Reply::Length(count))) => {
                     accepted = accepted.max(count.saturating_sub(staged.chunks))
                 }
@@ -160,6 +163,7 @@ impl Writer {
     }
 }
 
+/// Returns the error for a chunk that the group has rejected.
 pub(crate) fn rejected(group: GroupId, rejection: &Rejection) -> Error {
     let (kind, reason) = match rejection {
         Rejection::InvalidArgument(reason) => (ErrorKind::InvalidValue, reason.to_string()),

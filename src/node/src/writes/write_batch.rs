@@ -34,13 +34,16 @@ use crate::routing::unknown;
 use crate::rpc::Forwarded;
 use crate::writes::DecidedTxn;
 
-/// The requests of an open batch.
+/// The requests of an open batch, which further requests may still join.
 #[derive(Debug, Default)]
 struct OpenWrites {
     group: GroupId,
+    /// The class of the requests, or `None` for a request that is sent alone.
     class: Option<Class>,
     requests: Vec<Batch>,
+    /// The total number of commands in `requests`.
     commands: usize,
+    /// Their total encoded size.
     bytes: usize,
     /// The trace of the first traced request, under which the batch logs its steps.
     trace: Option<Arc<RequestTrace>>,
@@ -68,7 +71,9 @@ struct BatchResult {
 }
 
 impl Class {
-    /// Returns `None` for a request that is sent alone.
+    /// Returns `None` for a request that is sent alone. That includes the prepare of a commit round (a
+    /// transaction that many clients' writes share), and a request with a latch (a claim on its keys in the
+    /// leader's memory).
     fn of(request: &Batch) -> Option<Self> {
         // These requests must be the first of their batch. The leader looks only at the first command to
         // find a large command that was sent in chunks (staged), or the declared size of a large value.
@@ -124,7 +129,8 @@ pub struct Writer {
     /// The checks that precede a proposal.
     pub admission: Admission,
     write_batches: Batches<OpenWrites, BatchResult>,
-    /// Counts the requests for all groups, so that their batches close at the same time and share a sync.
+    /// Counts the requests for all groups, so that their batches close at the same time and share a disk
+    /// sync.
     arrivals: AtomicU64,
     pub(crate) proposals: Proposals,
     /// The queue to the resolver, which removes the chunks of large values that are no longer needed.
@@ -209,6 +215,8 @@ impl Writer {
         let written = Box::pin(self.write_entry(group, Batch::joined(&requests), deadline));
         let (replies, mut stats, _) = trace::with_context(context, written).await;
         stats.timings.queued += open_for;
+
+        // The batch was also refused if the group has another version (epoch) of a namespace's settings.
         let is_refused = match &replies {
             Ok(replies) => mismatch_of(replies).is_some(),
             Err(error) => retry_size(requests.len(), BatchFault::of(error)).is_some(),
@@ -253,6 +261,7 @@ impl Writer {
     }
 }
 
+/// Moves the replies to one request out of those to its batch, and leaves placeholders.
 fn take_replies(all: &mut Replies, first: usize, count: usize) -> Replies {
     let own = all.replies.iter_mut().skip(first).take(count);
     Replies { time_ms: all.time_ms, replies: own.map(|reply| replace(reply, Reply::Done)).collect() }
