@@ -87,6 +87,7 @@ pub enum FindKeys {
     Unknown,
 }
 
+/// Returns the metadata of all commands by name. It is built at the first use.
 fn all() -> &'static BTreeMap<&'static str, CommandInfo> {
     static ALL: OnceLock<BTreeMap<&'static str, CommandInfo>> = OnceLock::new();
     ALL.get_or_init(|| {
@@ -188,6 +189,8 @@ fn parse_line(line: &'static str) -> Option<(&'static str, CommandInfo)> {
     Some((name, CommandInfo { name, arity, flags, positions, categories, tips, keys }))
 }
 
+/// Parses a key specification of the table: the start (`INDEX` or `KEYWORD@FROM`), the keys
+/// (`LAST,STEP,LIMIT` or `#COUNT,FIRST,STEP`), and the flags. `?` stands for an unknown part.
 fn parse_key_spec(text: &'static str) -> Option<KeySpec> {
     let mut tokens = text.split(' ');
     let begin = match tokens.next()? {
@@ -264,6 +267,7 @@ impl CommandInfo {
 
 /// Returns the keys of `MIGRATE`: those after the option `KEYS`, or else the third argument.
 fn keys_of_migrate(args: &[Bytes]) -> Option<&[Bytes]> {
+    // The options follow `MIGRATE host port key db timeout`. `AUTH` has one argument, and `AUTH2` two.
     let mut options = args.get(6..)?;
     while let [option, rest @ ..] = options {
         options = match option {
@@ -314,6 +318,7 @@ impl KeySpec {
     }
 }
 
+/// Returns whether the command is `SORT` or `SORT_RO`.
 fn is_sort(args: &[Bytes]) -> bool {
     args.first().is_some_and(|name| name.len() >= 4 && name[..4].eq_ignore_ascii_case(b"sort"))
 }

@@ -4,8 +4,9 @@
 //! and `MASTERDOWN`, so these are used only if nothing was changed. No client library recognises `UNKNOWN`.
 //! It means that the write may have been applied, or may still be, at most once.
 //!
-//! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port translates the errors of an
-//! unavailable group: see [`as_loading`], [`is_unconfirmed`] and `docs/design/client-failover.md`.
+//! Only cluster clients know `CLUSTERDOWN` and `TRYAGAIN`, so the standalone port, which serves clients
+//! without cluster support, translates the errors of an unavailable group: see [`as_loading`],
+//! [`is_unconfirmed`] and `docs/design/client-failover.md`.
 
 use quorate_api::error::{Error, ErrorKind};
 use quorate_primitives::outcome::Outcome;

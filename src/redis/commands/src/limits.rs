@@ -17,8 +17,9 @@ pub const RESP_ANNOUNCED_ARGUMENTS_MAX: usize = i32::MAX as usize;
 /// (`proto-max-bulk-len`). An argument longer than a value may be is discarded as it arrives, and the command
 /// is refused.
 pub const RESP_ANNOUNCED_BULK_BYTES_MAX: usize = 512 << 20;
-/// Returns the maximum size of one Redis command in bytes, if values have up to `value_bytes_max`. A value
-/// limit below `VALUE_BYTES_CEILING` does not lower the result.
+/// Returns the maximum size of one Redis command in bytes, if values have up to `value_bytes_max`: one such
+/// value, and 2 MiB for the other arguments. A value limit below `VALUE_BYTES_CEILING` does not lower the
+/// result.
 pub(crate) const fn resp_command_bytes_max(value_bytes_max: usize) -> usize {
     let ceiling = quorate_primitives::limits::VALUE_BYTES_CEILING;
     (2 << 20) + if value_bytes_max > ceiling { value_bytes_max } else { ceiling }
@@ -32,5 +33,6 @@ pub const GLOB_WILDCARDS_MAX: usize = 4096;
 /// bytes matched. The search for such a piece costs its length divided by 64 in steps for each byte of the
 /// string.
 pub const GLOB_SEARCHED_BYTES_MAX: usize = 1024;
-/// How long a command may wait for a lock or a fill lease, and how long a fill lease may last, in ms.
+/// How long a command may wait for a lock or a fill lease (the exclusive right to fetch a missing key from
+/// its origin), and how long a fill lease may last, in ms.
 pub const WAIT_MS_MAX: u64 = 60_000;

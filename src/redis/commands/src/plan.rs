@@ -21,7 +21,7 @@ use crate::protocol::Value;
 /// The context in which a command is planned and its reply is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Context {
-    /// The connection's selected namespace.
+    /// The connection's selected namespace, which is what Redis calls a database.
     pub namespace: NamespaceId,
     /// The number of databases that the connection may use.
     pub databases: NamespaceId,
@@ -32,7 +32,8 @@ pub struct Context {
     pub wall_ms: u64,
     /// A random seed, new for each command.
     pub seed: u64,
-    /// The id of the connection's user, which scopes its idempotency keys. That of `default` is 0.
+    /// The id of the connection's user, which scopes its idempotency keys (the ids by which retried writes
+    /// are deduplicated). That of the user `default` is 0.
     pub caller: u64,
 }
 
@@ -111,7 +112,7 @@ pub struct PopPlan {
     pub builder: WriteReplyBuilder,
 }
 
-/// Executes one data command as a step, and returns its reply or error.
+/// Executes one data command, given by its name and arguments, as a step, and returns its reply or error.
 pub type StepCall<'a> = dyn FnMut(&'static str, Vec<Bytes>) -> Result<Value, Value> + 'a;
 
 type StepsFn = dyn FnOnce(&mut StepCall<'_>) -> Result<Value, Value> + Send;
@@ -153,6 +154,7 @@ impl Plan {
         Self::Read { reads: keys.into_iter().map(|key| (key, part.clone())).collect(), builder }
     }
 
+    /// Makes a read plan read this part of each value instead. Other plans stay unchanged.
     pub(crate) fn with_part(mut self, part: ValuePart) -> Self {
         if let Self::Read { reads, .. } = &mut self {
             for read in reads.iter_mut() {
@@ -168,7 +170,7 @@ impl Plan {
 pub struct ReadResult {
     /// The entry. `None` if the key is absent or expired.
     pub entry: Option<Entry>,
-    /// The group time of the read, in ms.
+    /// The group time (the group's replicated clock, by which keys expire) of the read, in ms.
     pub time_ms: u64,
 }
 

@@ -37,7 +37,8 @@ fn append(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(length_after(Command::SetRange(SetRange { key, offset, value, len_max })))
 }
 
-/// Plans an `APPEND` of the empty string, which creates the key if it is missing.
+/// Plans an `APPEND` of the empty string, which creates the key if it is missing. A `SetRange` without
+/// bytes would change nothing.
 fn append_nothing(key: Key) -> Plan {
     let create = write_command(key.clone(), Bytes::new(), Expiry::Default, Condition::Absent);
     read_string_then(key, create, |before, _| Value::count(before.map_or(0, |entry| entry.value.len())))
@@ -51,6 +52,8 @@ fn setrange(context: &Context, args: &[Bytes]) -> PlanResult {
     Ok(length_after(Command::SetRange(SetRange { key, offset, value: value.clone(), len_max })))
 }
 
+/// Plans a `SetRange` whose reply is the length of the string after it. The store reports that as `Length`
+/// if the command has no bytes to write.
 fn length_after(command: Command) -> Plan {
     write_one(command, |reply| match reply {
         Reply::Written(written) => Value::count(written.len),
