@@ -1,4 +1,9 @@
-//! Tests of snapshot transfer to followers, which is atomic.
+//! Tests of a group's snapshots, and of how a lagging follower catches up: from the leader's log on disk, or
+//! by a snapshot transfer if that log has been purged. An interrupted transfer leaves the follower's state
+//! unchanged.
+//!
+//! Most tests transfer no snapshot. They cover catching up from the log, taking snapshots, purging the log,
+//! restarts and shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -162,7 +167,9 @@ async fn interrupted_stream_keeps_old_state_until_a_retry_succeeds() {
     assert_same_state(&rig).await;
 }
 
-/// openraft may purge later than requested, and so past a snapshot that was pinned in the meantime.
+/// A snapshot is *pinned* while a follower receives it or catches up from it, so that the log after it is
+/// kept. openraft may purge later than requested, and so past a snapshot that was pinned in the meantime. The
+/// pin is then useless, and must end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn pinned_snapshot_is_released_when_the_log_is_fully_purged() {
     let rig = TestGroup::three().await;
@@ -179,6 +186,7 @@ async fn pinned_snapshot_is_released_when_the_log_is_fully_purged() {
     let last = group.snapshots().take(Instant::now() + LONG).await.unwrap().unwrap();
     group.leadership.raft.trigger().purge_log(last).await.unwrap();
     let is_gone = || group.status().view(false).log_first.is_none_or(|first| first > covered + 1);
+    // "Behind it" means after the pinned snapshot, whose last index is `covered`.
     until("the log behind it is gone", is_gone).await;
     assert_eq!(group.snapshots().pinned_snapshot_index(0), None);
 }
