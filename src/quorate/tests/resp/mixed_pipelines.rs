@@ -1,5 +1,6 @@
 //! Pipelines in which reads and transactions share a log entry with writes. A read that goes through the
-//! Raft log in this way is called *logged*.
+//! Raft log in this way is called *logged*. A *batch* is a sequence of consecutive commands that a connection
+//! passes to the node as one request, which lets them share log entries and syncs.
 
 use std::net::SocketAddr;
 
@@ -109,7 +110,8 @@ async fn mixed_pipeline_replies_match_redis() {
         ("DEL b c d", ":2"),
         ("EXISTS a b c a", ":2"),
         ("TTL a", ":-1"),
-        // Each of the following ends a batch.
+        // The rest mixes ordinary commands with some that end a batch, such as the expensive read `LPOS` and
+        // a `MULTI` block with watched keys.
         ("LPOS list y", ":1"),
         ("LPOP list", "\"x\""),
         ("MULTI", "+OK"),
