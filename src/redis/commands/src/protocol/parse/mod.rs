@@ -360,7 +360,10 @@ fn take_argument(buffer: &mut BytesMut, len: usize) -> Bytes {
 /// Finds `needle` in the first `bytes_max + 1` bytes, skipping those already `searched`.
 fn find(buffer: &BytesMut, searched: &mut usize, needle: u8, bytes_max: usize) -> Option<usize> {
     let line = &buffer[..buffer.len().min(bytes_max + 1)];
-    let found = line[*searched..].iter().position(|byte| *byte == needle).map(|at| *searched + at);
+
+    // The limit may have been lowered since the last search, when the client lost its authentication.
+    let start = line.len().min(*searched);
+    let found = line[start..].iter().position(|byte| *byte == needle).map(|at| start + at);
     *searched = if found.is_some() { 0 } else { line.len() };
     found
 }

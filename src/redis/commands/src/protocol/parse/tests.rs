@@ -209,3 +209,18 @@ proptest! {
         prop_assert_eq!(parse(&single), whole);
     }
 }
+
+/// Regression test: the limits fall when a client loses its authentication. The search for the end of its
+/// line then resumed beyond the new limit, and panicked.
+#[test]
+fn line_that_exceeds_lowered_limits_is_an_error() {
+    for start in [&b"GET "[..], b"*", b"*1\r\n$"] {
+        let mut parser = Parser::new(LIMITS);
+        let mut buffer = BytesMut::from(start);
+        buffer.extend_from_slice(&[b'1'; 100]);
+        assert!(matches!(parser.next(&mut buffer), Ok(None)));
+
+        parser.set_limits(Limits { line_bytes: 50, ..LIMITS });
+        assert!(parser.next(&mut buffer).is_err_and(|error| error.ends_connection()));
+    }
+}
