@@ -123,6 +123,16 @@ fn only_one_file_reads_the_wall_clock() {
     assert_unused("SystemTime", SERVER, &["src/runtime/src/clock.rs"]);
 }
 
+/// The simulator replaces tokio's clock, but not that of the standard library. A duration from the latter
+/// could reach a message, and the same seed would then give different runs.
+#[test]
+fn simulated_code_measures_time_with_tokio() {
+    let simulated = ["src/auth", "src/cluster", "src/group", "src/http", "src/node", "src/redis/server"];
+    for word in ["std::time::Instant", "std::time::{Duration, Instant}"] {
+        assert_unused(word, &simulated, &[]);
+    }
+}
+
 #[test]
 fn only_one_module_spawns_blocking_tasks() {
     for word in ["spawn_blocking", "block_in_place"] {

@@ -12,7 +12,6 @@ pub(crate) mod linger;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::Router;
 use axum::extract::Request;
@@ -23,6 +22,7 @@ use quorate_api::error::{Error, ErrorKind};
 use quorate_cluster::ClusterNode;
 use quorate_telemetry::trace;
 use quorate_telemetry::trace::{Protocol, RequestTrace, SlowRequest, is_valid_request_id};
+use tokio::time::Instant;
 use tower::ServiceExt as _;
 
 use crate::metrics::{HttpMetrics, MeasuredOperation};
