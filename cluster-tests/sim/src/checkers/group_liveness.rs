@@ -67,6 +67,15 @@ pub(crate) fn check(sim: &mut Simulation) -> Result<(), Violation> {
         // Half of the crashes are power losses.
         machine.crash(random.random_bool(0.5));
     }
+
+    // A link that was narrow may still have a backlog. Its bytes would arrive seconds after the crash, and
+    // rightly count as a sign of life, so the outage would begin later than this check assumes.
+    for &victim in &victims {
+        for &survivor in &survivors {
+            sim.cluster.network.drain(victim, survivor, 0);
+        }
+    }
+
     let before = process_starts(&sim.cluster);
     sim.pass(DOWN_AFTER_NS)?;
 
