@@ -195,7 +195,7 @@ fn other_settings(settings: &NamespaceSettings) -> impl Iterator<Item = (&'stati
         ("operations-per-second", settings.operations_per_second.map(|rate| rate.to_string())),
         ("compress-min", settings.compress_min_bytes.map(format_bytes)),
         ("loader", settings.loader.as_ref().map(|loader| redact_url(&loader.url).to_string())),
-        ("fail open", settings.loader.as_ref().filter(|loader| loader.fail_open).map(|_| "yes".to_owned())),
+        ("fail-open", settings.loader.as_ref().filter(|loader| loader.fail_open).map(|_| "yes".to_owned())),
         (
             "key-events",
             settings.key_events.as_ref().map(ToString::to_string).filter(|flags| !flags.is_empty()),

@@ -92,7 +92,7 @@ fn success() -> Value {
 fn txn_results() -> Value {
     let own = json!({
         "succeeded": { "type": "boolean", "description": "Whether all comparisons were true, so that `then` was executed" },
-        "group": count("The group of all its keys"),
+        "group": count("The group whose clock gives `time_ms`; the keys may be in several groups"),
         "time_ms": count("Group time of the transaction, in milliseconds"),
         "results": array(reference("Result")),
     });
