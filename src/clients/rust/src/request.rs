@@ -194,6 +194,8 @@ pub struct ApiResponse {
     pub body: Bytes,
     /// The node that responded.
     pub endpoint: String,
+    /// Whether the request was a write, which an error about this response must not report as unapplied.
+    pub(crate) is_write: bool,
 }
 
 impl ApiResponse {
@@ -205,7 +207,7 @@ impl ApiResponse {
         serde_json::from_slice(&self.body).map_err(|error| ClientError::NoResponse {
             endpoint: self.endpoint.clone(),
             detail: format!("invalid response: {error}"),
-            is_write: false,
+            is_write: self.is_write,
         })
     }
 }
@@ -213,6 +215,18 @@ impl ApiResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Outcome;
+
+    #[test]
+    fn write_with_a_malformed_response_has_an_unknown_outcome() {
+        let outcome = |is_write| {
+            let (headers, body) = (HeaderMap::new(), Bytes::from("<html>"));
+            let response = ApiResponse { headers, body, endpoint: String::new(), is_write };
+            response.parse::<u64>().unwrap_err().outcome()
+        };
+
+        assert_eq!([outcome(true), outcome(false)], [Outcome::Unknown, Outcome::NotApplied]);
+    }
 
     const SECOND: Duration = Duration::from_secs(1);
 

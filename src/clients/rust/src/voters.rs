@@ -79,7 +79,7 @@ impl Client {
 
         // The node gets four fifths of the time, so that it can report a failure before the deadline.
         let response = self.call_unhedged(request, self.membership_timeout / 5 * 4, deadline).await?;
-        let mut operation: ClusterOperation = response.parse().map_err(ClientError::with_unknown_outcome)?;
+        let mut operation: ClusterOperation = response.parse()?;
 
         let poll =
             ApiRequest::new(Method::GET, format!("/v1/operations/{}", encode(operation.id.as_bytes())));

@@ -413,7 +413,10 @@ impl<'a> Call<'a> {
         }
         let url = endpoint.url.to_string();
         if status.is_success() {
-            return Some(Ok((ApiResponse { headers, body, endpoint: url }, stream)));
+            return Some(Ok((
+                ApiResponse { headers, body, endpoint: url, is_write: self.request.is_write },
+                stream,
+            )));
         }
 
         let mut problem = ProblemDetails::parse(status.as_u16(), &body).with_response(&url, &headers);
@@ -425,7 +428,10 @@ impl<'a> Call<'a> {
             if problem.status >= 500 {
                 shared.endpoints.avoid(&url);
             }
-            return Some(Ok((ApiResponse { headers, body, endpoint: url }, None)));
+            return Some(Ok((
+                ApiResponse { headers, body, endpoint: url, is_write: self.request.is_write },
+                None,
+            )));
         }
 
         if self.request.is_write && problem.attempt_outcome() == Outcome::Unknown {
