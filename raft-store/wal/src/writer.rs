@@ -12,7 +12,7 @@
 //!   old segment can be removed. An entry is *live* until it is purged or truncated.
 //! - *Shrinking* does the same for all segments, on request.
 //! - A *seal* is a batch without entries that an idle log writes to prove that the previous batch was
-//! durable.
+//!   durable.
 //! - The *end record* is a file that states how far the log reaches, so that recovery detects a lost end.
 
 use std::collections::VecDeque;

@@ -4,7 +4,7 @@
 //! The sources of the estimates:
 //!
 //! - Bytes per key: the memory accounting of the map that stores a node's entries, and the resident memory
-//! of nodes with 3 million keys. The map packs small entries into blocks of memory, called pages.
+//!   of nodes with 3 million keys. The map packs small entries into blocks of memory, called pages.
 //! - Container and disk: the resource plan, with which a node sizes its buffers and its log.
 //! - CPU time: `bench/README.md`: 64 clients on three nodes with `--groups 3`; the default of one group may
 //!   need less.
