@@ -81,7 +81,8 @@ pub enum ErrorKind {
     OriginFailed,
     /// The fencing token of a write is stale: its lock has expired or has a new owner.
     StaleFence,
-    /// The validity that an idempotent request has stated has ended, and the request has no stored result.
+    /// A request with an idempotency key arrived after the end of the validity period that it states, and no
+    /// result is stored for it.
     RequestExpired,
 }
 

@@ -41,7 +41,7 @@ impl HealthState {
     }
 }
 
-/// How many further failures leave a quorum, whichever nodes or zones they affect.
+/// How many more nodes or zones can fail, in the worst case, without the loss of a quorum.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailureTolerance {
@@ -95,11 +95,12 @@ impl Display for FailureTolerance {
 pub struct GroupHealth {
     /// Whether the group is available, degraded or unavailable.
     pub state: HealthState,
-    /// Why the group is not available. Empty if it is.
+    /// Why the group is degraded or unavailable. Empty if it is available.
     pub reason: String,
     /// The voters that are caught up.
     pub caught_up: Vec<NodeId>,
-    /// The voters without which the others that are caught up are no quorum.
+    /// The voters that must not fail: without any one of them, the other caught-up voters are too few for a
+    /// quorum.
     pub essential: Vec<NodeId>,
     /// The failures that the group tolerates now.
     pub failure_tolerance: FailureTolerance,
@@ -169,10 +170,10 @@ impl GroupHealth {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthView {
-    /// Whether the cluster is available, degraded or unavailable. Without the meta group it is only degraded,
-    /// because all keys are still served.
+    /// Whether the cluster is available, degraded or unavailable. If only the meta group (which stores the
+    /// cluster metadata) is unavailable, the cluster is degraded, because all keys are still served.
     pub state: HealthState,
-    /// Why the cluster is not available. Empty if it is.
+    /// Why the cluster is degraded or unavailable. Empty if it is available.
     pub reasons: Vec<String>,
     /// The number of reachable nodes.
     pub nodes_up: u32,

@@ -22,7 +22,7 @@ use quorate_config::units::format_bytes;
 pub struct ClusterView {
     /// The random id assigned when the cluster was bootstrapped.
     pub cluster_id: String,
-    /// Epoch of the slot table.
+    /// The version number of the slot table, which assigns the slots to groups.
     pub epoch: u64,
     /// The target number of voters of each data group.
     pub replication_factor: usize,
@@ -138,11 +138,12 @@ pub struct Mismatch {
     pub group: GroupId,
     /// The index of the log entry.
     pub index: u64,
-    /// The nodes whose replicas differ from the majority of those compared, or all of them if there is none.
+    /// The nodes whose replicas differ from the majority of the compared replicas. If there is no majority,
+    /// all compared nodes.
     pub nodes: Vec<NodeId>,
     /// The number of slots whose keys differ. If it is 0, only the state outside the slots differs.
     pub slot_count: usize,
-    /// The first of those slots.
+    /// The first few of the slots whose keys differ.
     pub slots: Vec<u16>,
 }
 
@@ -174,13 +175,13 @@ pub struct Event {
     pub health: Option<HealthChange>,
 }
 
-/// The health that a group or the cluster has from an event on.
+/// The new health of a group or of the cluster, as reported by an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct HealthChange {
     /// The group, or `null` for the whole cluster.
     pub group: Option<GroupId>,
-    /// Its state.
+    /// The health after the change.
     pub state: HealthState,
 }
 
@@ -192,7 +193,8 @@ pub struct SettingsView {
     pub settings: Vec<SettingView>,
     /// The nodes that did not respond.
     pub unreachable: Vec<NodeId>,
-    /// The seeds at which a node of another cluster responds.
+    /// The seeds (addresses that a node contacts to find its cluster) at which a node of another cluster
+    /// responds.
     pub foreign_seeds: Vec<ForeignSeed>,
 }
 
@@ -216,9 +218,9 @@ pub struct Transfer {
     pub phase: TransferPhase,
     /// The bytes transferred so far.
     pub done_bytes: u64,
-    /// An estimate of all bytes. It grows with the writes of clients.
+    /// An estimate of the bytes to transfer in total. It grows with the writes of clients.
     pub total_bytes: u64,
-    /// The recent rate.
+    /// The recent transfer rate, in bytes per second.
     pub bytes_per_second: u64,
     /// An estimate of the remaining time; `null` if there is none yet, or the remainder does not shrink.
     pub remaining_seconds: Option<u64>,
@@ -354,7 +356,7 @@ pub struct PeriodView {
     pub latency: Vec<u64>,
     /// The number of keys at the end of the period.
     pub keys: u64,
-    /// Memory used by the maps and logs of all replicas at the end of the period, in bytes.
+    /// Memory used by the stored data and the Raft logs of all replicas at the end of the period, in bytes.
     pub memory_bytes: u64,
     /// Keys that were evicted.
     pub evicted: u64,
@@ -420,14 +422,15 @@ pub struct NodeView {
     pub leads: Option<u32>,
     /// The number of replicas on the node.
     pub replicas: Option<u32>,
-    /// Memory used by the node's maps and log, in bytes.
+    /// Memory used by the node's stored data and Raft log, in bytes.
     pub memory_bytes: Option<u64>,
     /// The node's memory limit, in bytes.
     pub memory_max_bytes: Option<u64>,
     /// Whether keys of the default namespace are evicted near the memory limit.
     pub evicts: bool,
-    /// How much of its share of the budget for idempotency records the fullest user has taken, in any of the
-    /// node's groups. From 100 on, that user's new requests with an idempotency key are refused.
+    /// Each user may fill a limited part of the memory that stores the results of requests with an
+    /// idempotency key. This is the highest percentage of that part that any user has filled, in any of the
+    /// node's groups. At 100 or more, that user's new requests with an idempotency key are refused.
     pub idempotency_used_percent: Option<u64>,
     /// Disk space used by the node's log and snapshots, in bytes.
     pub disk_bytes: Option<u64>,
@@ -465,7 +468,7 @@ pub struct NodeView {
 pub struct LinkView {
     /// The peer.
     pub to: NodeId,
-    /// The round trip of the link, in ms; `None` if it is broken or narrow.
+    /// The round-trip time of the link, in ms; `None` if the link is broken or `is_narrow` is true.
     pub round_trip_ms: Option<u32>,
     /// Whether the link carries probes but not data, because it drops large packets or lacks bandwidth.
     pub is_narrow: bool,
@@ -475,7 +478,7 @@ pub struct LinkView {
     pub is_reachable: bool,
 }
 
-/// A failure detector's verdict on a peer.
+/// What a node's failure detector concludes about a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -592,8 +595,8 @@ pub struct GroupView {
     /// The two sets of voters, while the group is in a joint configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joint: Vec<Vec<NodeId>>,
-    /// The other groups whose decision a transaction or a slot migration has awaited here for more than two
-    /// seconds.
+    /// The other groups for whose decision (commit or abort) a transaction or a slot migration in this group
+    /// has been waiting for more than two seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locks_wait_for: Vec<GroupId>,
     /// First log index still in the log.
@@ -606,7 +609,7 @@ pub struct GroupView {
     pub applied: Option<u64>,
     /// Last index in the current snapshot.
     pub snapshot: Option<u64>,
-    /// Bytes of log since the last purge.
+    /// The size of the Raft log that is retained for the group, in bytes.
     pub log_bytes: Option<u64>,
     /// The replication progress of each replica. Only the leader reports it.
     pub replicas: Vec<ReplicaView>,
@@ -766,7 +769,8 @@ pub struct Operation {
     pub updated_ms: u64,
 }
 
-/// The body of `PUT /v1/cluster/rebalance`. A request changes the fields that it has; the response has both.
+/// The body of `PUT /v1/cluster/rebalance`. A request changes only the fields that it includes; the response
+/// shows the resulting settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -889,7 +893,8 @@ pub struct TokenView {
     pub id: String,
     /// The name of the token's user.
     pub name: String,
-    /// The ACL rules of each selector, and then each right.
+    /// The permissions, as rules of `ACL SETUSER`: one string for each selector (a set of rules for commands,
+    /// keys, channels and namespaces), then one for each cluster-wide right, such as `admin`.
     pub allow: Vec<String>,
     /// When the token was created, as Unix time in ms.
     pub created_ms: u64,

@@ -53,7 +53,8 @@ pub(crate) struct Problem<'a> {
     /// The request id. Absent in the results of a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     request_id: Option<&'a str>,
-    /// In the results of a batch with an idempotency key: whether every repetition gets this result.
+    /// In the results of a batch with an idempotency key: whether this result was stored, so that every retry
+    /// with the same idempotency key gets it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     stored: Option<bool>,
 }

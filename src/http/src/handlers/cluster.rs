@@ -25,6 +25,9 @@ use crate::route::parameters::{HISTORY_NODE, REPLICATION_FACTOR};
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default, deny_unknown_fields)]
 struct InitBody {
+    /// The other nodes that form the new cluster with this node, each given by its peer address (the
+    /// `host:port` for traffic between nodes, not that of the HTTP API). They must be running and belong to
+    /// no cluster. If the list is empty, this node forms a cluster alone.
     peers: Vec<String>,
 }
 
@@ -32,7 +35,9 @@ struct InitBody {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct InitResponse {
+    /// Whether this request created the cluster. False if the node already belonged to a cluster.
     created: bool,
+    /// The random id assigned when the cluster was bootstrapped.
     cluster_id: String,
 }
 
@@ -47,10 +52,10 @@ struct AddNodeBody {
     /// The node's HTTP address, as `host:port`.
     #[cfg_attr(test, schema(pattern = "^[^:]+:[1-9][0-9]{0,4}$"))]
     http: String,
-    /// The node's peer address, as `host:port`.
+    /// The address at which other nodes reach the node, as `host:port`.
     #[cfg_attr(test, schema(pattern = "^[^:]+:[1-9][0-9]{0,4}$"))]
     peer: String,
-    /// The node's failure zone.
+    /// The node's failure zone: a name shared by nodes that may fail at once, such as a rack. Default: none.
     #[serde(default)]
     zone: String,
 }
@@ -68,6 +73,7 @@ struct DrainBody {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Nodes {
+    /// The status of each node, including the nodes that are down.
     nodes: Vec<NodeView>,
 }
 
@@ -75,6 +81,7 @@ struct Nodes {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Events {
+    /// The events, newest first.
     events: Vec<Event>,
 }
 

@@ -64,6 +64,7 @@ struct MoveSlotsBody {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Groups {
+    /// The status of each group.
     groups: Vec<GroupView>,
 }
 
@@ -71,11 +72,15 @@ struct Groups {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Voters {
+    /// The group id.
     group: GroupId,
     /// The leader, if there is one.
     leader: Option<NodeId>,
+    /// The ids of the nodes that are voting members.
     voters: Vec<NodeId>,
+    /// The ids of the nodes that receive the group's log but do not vote.
     learners: Vec<NodeId>,
+    /// Whether the rebalancer or an operator chooses the voters.
     placement: PlacementMode,
 }
 
@@ -83,7 +88,9 @@ struct Voters {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct PlacementChanged {
+    /// The group id.
     group: GroupId,
+    /// Always `automatic`: the rebalancer chooses the voters.
     placement: PlacementMode,
 }
 
@@ -91,7 +98,9 @@ struct PlacementChanged {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct LeaderTransferred {
+    /// The group id.
     group: GroupId,
+    /// The id of the node that now leads the group.
     leader: NodeId,
 }
 
@@ -99,7 +108,10 @@ struct LeaderTransferred {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct SnapshotTaken {
+    /// The group id.
     group: GroupId,
+    /// The index of the last log entry that the leader's snapshot includes; `null` if the leader has applied
+    /// no entry yet.
     last_index: Option<u64>,
 }
 

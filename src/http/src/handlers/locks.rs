@@ -40,8 +40,9 @@ struct LockBody {
     /// The lock's TTL, in milliseconds.
     #[cfg_attr(test, schema(minimum = 1, maximum = 3_153_600_000_000_u64))]
     ttl_ms: u64,
-    /// The fencing token with which the owner holds the lock. With it, the request only renews that lock: it
-    /// never acquires and never waits, and fails with `stale-fence` if the lock was lost.
+    /// The fencing token that the owner got when it acquired the lock. If it is given, the request only
+    /// renews that lock: it never acquires and never waits, and fails with `stale-fence` if the lock was
+    /// lost.
     #[serde(default, deserialize_with = "non_null")]
     #[cfg_attr(test, schema(nullable = false))]
     fence: Option<u64>,

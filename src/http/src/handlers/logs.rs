@@ -22,6 +22,8 @@ use crate::route::RouteAccess::Admin;
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct LogView {
+    /// Which messages this node logs: a comma-separated list of `LEVEL` or `TARGET=LEVEL`, such as
+    /// `quorate::request=debug,info`.
     filter: String,
 }
 
@@ -29,7 +31,9 @@ struct LogView {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct LogFilterChanged {
+    /// The filter now in use, such as `quorate::request=debug,info`.
     filter: String,
+    /// The filter that was replaced. Send it as `filter` to undo the change.
     before: String,
 }
 

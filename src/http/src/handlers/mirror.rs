@@ -59,20 +59,21 @@ struct RequestedKey {
     deleted_version: Option<u64>,
 }
 
-/// Information about this cluster that a mirror needs.
+/// What a mirror (a process that copies changes from one cluster to another) needs to know about this
+/// cluster.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct MirrorView {
     /// The cluster id.
     cluster_id: String,
-    /// The namespace in which mirrors store their cursors.
+    /// The namespace in which mirrors store their cursors: the positions from which they resume copying.
     cursors: &'static str,
-    /// The group time of each data group that has responded, in ms. It ranks the group's writes, and should
-    /// be close to the Unix time.
+    /// The group time (replicated clock) of each data group that has responded, in ms. Mirroring uses it to
+    /// decide which of two writes is newer, so it should be close to the Unix time.
     group_times_ms: Vec<u64>,
 }
 
-/// The result of merging key states.
+/// The result of merging key states from another cluster. A state is a key's entry or its deletion.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct MergedView {

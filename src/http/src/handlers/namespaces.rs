@@ -21,6 +21,7 @@ use crate::{AppState, request_body};
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Namespaces {
+    /// The settings and usage of each namespace.
     namespaces: Vec<NamespaceView>,
 }
 
@@ -28,7 +29,9 @@ struct Namespaces {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct NamespaceDeleted {
+    /// Always true: an unknown namespace is an error.
     deleted: bool,
+    /// The deleted namespace, as the request's path named it.
     name: String,
 }
 

@@ -22,6 +22,7 @@ use crate::route::{HttpRoute, JSON, Schema};
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Operations {
+    /// The running operations, and the recent ones that have ended.
     operations: Vec<Operation>,
 }
 

@@ -25,9 +25,12 @@ use crate::route::{HttpRoute, JSON, Schema};
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 struct TokenBody {
+    /// The name of the user that is created for the token. No existing user may have this name.
     name: String,
-    /// The rules of `ACL SETUSER`, such as `~user:* &* +@all -@admin db=default`, `admin` or `metrics`.
+    /// The token's permissions, as rules of `ACL SETUSER`, such as `~user:* &* +@all -@admin db=default`,
+    /// `admin` or `metrics`. A string may have several rules, separated by spaces.
     allow: Vec<String>,
+    /// How long the token is valid from now, in ms. If omitted or `null`, it never expires.
     expires_in_ms: Option<u64>,
     /// Rate limit in operations per second, enforced per node. Over HTTP, each request counts as one
     /// operation.
@@ -41,6 +44,7 @@ struct TokenBody {
 struct TokenCreated<'a> {
     #[serde(flatten)]
     view: TokenView,
+    /// The secret, which a client sends as `Authorization: Bearer TOKEN`.
     token: &'a str,
 }
 
@@ -48,6 +52,7 @@ struct TokenCreated<'a> {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct Tokens {
+    /// The tokens and the other users that the cluster stores, without their secrets.
     tokens: Vec<TokenView>,
 }
 
@@ -55,7 +60,9 @@ struct Tokens {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 struct TokenDeleted {
+    /// Always true: an unknown token id is an error.
     deleted: bool,
+    /// The id of the deleted token.
     id: String,
 }
 

@@ -58,8 +58,12 @@ fn fields(parts: &[Value]) -> Value {
     Value::Object(all.map(|(name, schema)| (name.clone(), schema.clone())).collect())
 }
 
-fn array(items: Value) -> Value {
-    json!({ "type": "array", "items": items, "maxItems": BATCH_OPERATIONS_MAX })
+fn array(items: Value, text: &str) -> Value {
+    json!({ "type": "array", "items": items, "maxItems": BATCH_OPERATIONS_MAX, "description": text })
+}
+
+fn string(text: &str) -> Value {
+    json!({ "type": "string", "description": text })
 }
 
 fn base64(text: &str) -> Value {

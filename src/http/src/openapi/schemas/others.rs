@@ -4,7 +4,7 @@ use quorate_config::namespace::{LoaderSettings, NamespaceSettings};
 use serde_json::{Value, json};
 use utoipa::PartialSchema;
 
-use super::{base64, reference};
+use super::{base64, reference, string};
 
 pub(super) fn all() -> [(&'static str, Value); 9] {
     let argument = json!({
@@ -16,12 +16,17 @@ pub(super) fn all() -> [(&'static str, Value); 9] {
     });
     let reply = json!({
         "result": { "description": "The command's reply" },
-        "error": { "type": "string" },
+        "error": string("The Redis error message, present instead of `result` if the command failed"),
         "type": { "type": "string", "description": "The problem type, unless the command itself is at fault" },
     });
     let names = ["put", "delete", "expire", "evict", "invalidate", "progress", "reset", "end"];
-    let event =
-        json!({ "event": { "enum": names }, "id": { "type": "string" }, "data": { "type": "string" } });
+    let kind = "The kind of change, or `progress` (the stream's position), `reset` (changes may have been \
+                missed) or `end` (the node cannot continue the stream)";
+    let event = json!({
+        "event": { "enum": names, "description": kind },
+        "id": string("An opaque cursor. Send it as `Last-Event-ID` to resume after this event"),
+        "data": string("The event's details, as the text of a JSON object. For `end`, an error response"),
+    });
 
     [
         ("RedisCommand", json!({ "type": "array", "minItems": 1, "items": argument })),

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{
     Either, ONE_COMPARISON, ONE_KEY, ONE_VALUE, array, base64, closed, content, count, fields, integer, name,
-    namespace, reference, ttl,
+    namespace, reference, string, ttl,
 };
 
 /// Returns the JSON schemas of request bodies, with their names.
@@ -14,15 +14,14 @@ pub(super) fn all() -> Vec<(&'static str, Value)> {
     set["not"] = json!({ "required": ["ttl_ms", "keep_ttl"] });
     set["dependentSchemas"] = typed_value();
 
+    let operations = array(reference("KeyOperation"), "Independent operations, each of which may fail alone");
+    let keys = array(mirrored_key(), "The keys whose states (entry or deletion) are requested");
     let mut all = vec![
-        (
-            "BatchBody",
-            closed(&["operations"], json!({ "operations": array(reference("KeyOperation")) }), &[]),
-        ),
+        ("BatchBody", closed(&["operations"], json!({ "operations": operations }), &[])),
         ("Comparison", comparison()),
         ("TxnBody", txn()),
         ("InvalidateBody", invalidation()),
-        ("MirroredKeys", closed(&["keys"], json!({ "keys": array(mirrored_key()) }), &[])),
+        ("MirroredKeys", closed(&["keys"], json!({ "keys": keys }), &[])),
     ];
 
     let patches = ["IncrBody", "AppendBody", "TouchBody", "PersistBody"].into_iter();
@@ -66,13 +65,13 @@ impl Edit {
 
     /// Returns this operation's schema as the body of a single-key request.
     fn as_body(&self) -> Value {
-        let op = json!({ "op": { "const": self.op } });
+        let op = json!({ "op": { "const": self.op, "description": "The kind of operation" } });
         closed(&[&["op"][..], self.required].concat(), fields(&[op, self.own.clone()]), self.pairs)
     }
 
     /// Returns this operation's schema for a batch or transaction, where it includes its key.
     fn as_batch_operation(&self) -> Value {
-        let op = json!({ "op": { "const": self.op } });
+        let op = json!({ "op": { "const": self.op, "description": "The kind of operation" } });
         let all = fields(&[op, namespace(), name(), self.own.clone()]);
         closed(&[&["op"][..], self.required].concat(), all, &[&[ONE_KEY], self.pairs].concat())
     }
@@ -97,19 +96,17 @@ fn tags() -> Value {
 fn absent() -> Value {
     let mut lasts = ttl();
     lasts["type"] = "integer".into();
-    closed(
-        &["absent", "ttl_ms"],
-        fields(&[json!({ "absent": { "const": true }, "ttl_ms": lasts }), tags()]),
-        &[],
-    )
+    let text = "Records for `ttl_ms` that the origin (the source of the cached data) does not have the key";
+    let marker = json!({ "const": true, "description": text });
+    closed(&["absent", "ttl_ms"], fields(&[json!({ "absent": marker, "ttl_ms": lasts }), tags()]), &[])
 }
 
 /// The `PATCH` operations.
 fn edits() -> [Edit; 4] {
     let mut given = ttl();
     given["type"] = "integer".into();
-    let suffix = json!({ "value": { "type": "string" }, "value_b64": base64("Bytes to append") });
-    let mut sum = json!({ "by": integer("Default 1"), "init": integer("Initial value if the key is absent. Without it, an absent key is a miss") });
+    let suffix = json!({ "value": string("Text to append"), "value_b64": base64("Bytes to append") });
+    let mut sum = json!({ "by": integer("The amount to add. Default 1"), "init": integer("Initial value if the key is absent. Without it, an absent key is a miss") });
     sum["ttl_ms"] = given.clone();
     sum["ttl_ms"]["description"] =
         "The TTL of a key that is created. An existing key keeps its TTL. Requires init".into();
@@ -163,12 +160,10 @@ fn comparison() -> Value {
 }
 
 fn txn() -> Value {
-    let operations = array(reference("KeyOperation"));
-    let mut txn = closed(
-        &[],
-        json!({ "compare": array(reference("Comparison")), "then": operations, "else": operations }),
-        &[],
-    );
+    let compare = array(reference("Comparison"), "The conditions that decide between `then` and `else`");
+    let then = array(reference("KeyOperation"), "The operations to execute if every comparison is true");
+    let otherwise = array(reference("KeyOperation"), "The operations to execute if any comparison is false");
+    let mut txn = closed(&[], json!({ "compare": compare, "then": then, "else": otherwise }), &[]);
     // At least one list must name a key, because the keys determine the group.
     let empty = json!({ "maxItems": 0 });
     txn["not"] = json!({ "properties": { "compare": empty, "then": empty, "else": empty } });

@@ -8,6 +8,7 @@ use super::{
 
 /// Returns the JSON schemas of response bodies, with their names.
 pub(super) fn all() -> [(&'static str, Value); 9] {
+    let results = array(reference("Result"), "One result for each operation, in the order of the request");
     [
         ("Entry", entry()),
         ("Row", row()),
@@ -16,7 +17,7 @@ pub(super) fn all() -> [(&'static str, Value); 9] {
         ("Deleted", deleted()),
         ("Success", success()),
         ("Result", json!({ "anyOf": [reference("Success"), reference("Problem")] })),
-        ("BatchResults", object(&["results"], json!({ "results": array(reference("Result")) }), &[])),
+        ("BatchResults", object(&["results"], json!({ "results": results }), &[])),
         ("TxnResults", txn_results()),
     ]
 }
@@ -48,7 +49,8 @@ fn row() -> Value {
 
 fn page() -> Value {
     let cursor = json!({ "type": ["string", "null"], "description": "The cursor of the next page, or null on the last page" });
-    let entries = json!({ "entries": { "type": "array", "items": reference("Row") }, "cursor": cursor });
+    let rows = json!({ "type": "array", "items": reference("Row"), "description": "The keys of this page" });
+    let entries = json!({ "entries": rows, "cursor": cursor });
     object(&["ns", "entries", "cursor"], fields(&[namespace(), entries]), &[])
 }
 
@@ -71,11 +73,18 @@ fn deleted() -> Value {
 
 /// The result of a successful operation of a batch or transaction: its usual response body, and a status.
 fn success() -> Value {
+    let status = "The HTTP status of this operation: 201 if a `set` created the key, otherwise 200";
+    let consistency = "The consistency of a read: `linearizable` (confirmed by a quorum), `lease` (relies on \
+                       the leader's lease) or `local` (possibly stale). A write is always `linearizable`";
     let meta = json!({
-            "status": { "type": "integer", "enum": [200, 201] },
+            "status": { "type": "integer", "enum": [200, 201], "description": status },
             "group": count("The group that owns the key"),
             "time_ms": count("Group time of the result, in milliseconds"),
-            "consistency": { "type": "string", "enum": ["linearizable", "lease", "local"] },
+            "consistency": {
+                "type": "string",
+                "enum": ["linearizable", "lease", "local"],
+                "description": consistency,
+            },
             "staleness_ms": count("Maximum staleness of a local read, in milliseconds"),
             "stored": { "type": "boolean", "description": "For a write of a batch with an idempotency key: whether every repetition gets this result" },
             "size": count("In a preview: the bytes of a string, or the elements of a collection"),
@@ -94,7 +103,7 @@ fn txn_results() -> Value {
         "succeeded": { "type": "boolean", "description": "Whether all comparisons were true, so that `then` was executed" },
         "group": count("The group whose clock gives `time_ms`; the keys may be in several groups"),
         "time_ms": count("Group time of the transaction, in milliseconds"),
-        "results": array(reference("Result")),
+        "results": array(reference("Result"), "One result for each operation of the executed branch"),
     });
     object(&["succeeded", "group", "time_ms", "results"], own, &[])
 }
