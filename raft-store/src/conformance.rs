@@ -116,6 +116,7 @@ async fn startup_applies_entries_known_to_be_committed() {
     machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     log.purge(log_id(2)).await.unwrap();
     log.save_committed(Some(log_id(8))).await.unwrap();
+    // The commit record is stored only with the next append.
     log.blocking_append(entries(11..=12)).await.unwrap();
     drop((log, machine));
 
@@ -153,6 +154,7 @@ async fn committed_entry_cannot_be_truncated() {
     let (mut log, _) = open(dir.path());
     log.blocking_append(entries(1..=10)).await.unwrap();
     log.save_committed(Some(log_id(8))).await.unwrap();
+    // The commit record is stored only with the next append.
     log.blocking_append(entries(11..=12)).await.unwrap();
     log.truncate_after(Some(log_id(7))).await.unwrap();
 }

@@ -41,6 +41,7 @@ def test_offset_is_reported_and_a_restore_into_a_new_cluster_removes_it(testbed)
     clock = WallClock(wrong)
     wrong.restart()
     wrong.stop()
+    # `step` sets the offset from the machine's clock and does not add to it, so `step(0)` corrects the clock.
     clock.step(TWO_HOURS_S)
     wrong.restart()
     call(wrong.resp, "SET", "started", 1)

@@ -121,8 +121,10 @@ impl FsDisk {
             OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK_FILE))
         })()
         .map_err(WalError::io(&name))?;
-        // A forked child inherits this process's locks, even ones just released, until it calls exec. sled
-        // spawns a child on every open, so a busy lock is retried a limited number of times.
+        // A forked child inherits this process's locks, even ones just released, until it calls exec. The
+        // same process stores its snapshots in sled databases, and sled spawns a child whenever it opens
+        // one. The lock can therefore be busy for a moment without a real owner, so it is retried a limited
+        // number of times.
         for _ in 0..LOCK_TRIES_MAX {
             match file.try_lock() {
                 Ok(()) => {

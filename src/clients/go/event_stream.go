@@ -44,8 +44,8 @@ func openEventStream(body io.Reader, cancel context.CancelFunc) (*eventStream, e
 	return s, err
 }
 
-// Read reads the body, and breaks the connection if it is silent. During the opening, the call instead
-// sends another attempt, without ending this one.
+// Read reads the body, and breaks the connection if an open stream is silent. Until the first event has arrived, the
+// retry loop in call.go handles silence instead: it sends another attempt, without ending this one.
 func (s *eventStream) Read(buffer []byte) (int, error) {
 	if s.isOpen {
 		timer := time.AfterFunc(watchSilenceMax, s.cancel)

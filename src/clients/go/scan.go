@@ -58,6 +58,7 @@ type pageBody struct {
 	Cursor  string      `json:"cursor"`
 }
 
+// isComplete reports whether the response has its required field. It does not mean that the scan has ended.
 func (b pageBody) isComplete() bool { return b.Entries != nil }
 
 func (s *Scanner) readPage() error {

@@ -25,9 +25,9 @@ impl fmt::Display for StartPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Begin => write!(f, "beginning"),
-            Self::Log(result, all) => write!(f, "log: {} of {} MiB", result >> 20, all.div_ceil(1 << 20)),
+            Self::Log(done, total) => write!(f, "log: {} of {} MiB", done >> 20, total.div_ceil(1 << 20)),
             Self::Snapshots => write!(f, "snapshots: opening the store"),
-            Self::Groups(result, all) => write!(f, "groups: {result} of {all} loaded"),
+            Self::Groups(done, total) => write!(f, "groups: {done} of {total} loaded"),
         }
     }
 }

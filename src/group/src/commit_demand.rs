@@ -2,6 +2,9 @@
 //! message, and lets the commit index travel with the next entry or heartbeat. Local reads and watches need
 //! prompt commits. A linearizable read does not, because the read index that it fetches is itself a commit
 //! index.
+//!
+//! This file tracks only the reads. A replica also needs prompt commits if it belongs to the meta group, or
+//! if keyspace events are enabled (`awaits_commits` in `apply_observer.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,7 +31,9 @@ impl CommitDemand {
         }
     }
 
-    /// Returns whether there was a read recently. Every append calls this, heartbeats included.
+    /// Returns whether there was a read recently. A read counts from the first call after it, which comes
+    /// soon: the follower calls this for every append, heartbeats included, to tell the leader in its
+    /// response whether it needs prompt commits.
     pub(crate) fn is_active(&self) -> bool {
         let mut until = self.until.lock();
         if self.was_read.swap(false, Ordering::Relaxed) {

@@ -154,7 +154,7 @@ impl ReplicaSnapshots {
         self.leadership.applied.changes_since_snapshot()
     }
 
-    /// Returns the number of entries in the map.
+    /// Returns the number of entries in the map. It is one input to the decision when to take a snapshot.
     pub fn key_count(&self) -> u64 {
         self.leadership.map.read().stats().keys
     }

@@ -329,8 +329,9 @@ impl Group {
         Some(quorate_runtime::clock::wall_ms().wrapping_sub(logged_ms).cast_signed())
     }
 
-    /// Waits until the map's content may have changed, or the replica has stopped. After a stop, the
-    /// replica may have been reopened as another `Group`.
+    /// Waits until the map's content may have changed, or the replica has stopped. After a stop, the replica
+    /// may have been reopened as another `Group`. The node uses this on the meta group, to notice new
+    /// cluster metadata.
     pub async fn content_changed(&self) {
         self.leadership.applied.content_changed.notified().await;
     }
@@ -345,12 +346,14 @@ impl Group {
         self.batcher.queued()
     }
 
-    /// Returns whether any proposal is queued or in flight.
+    /// Returns whether any proposal is queued or in flight. If so, and the leader has lost its quorum, the
+    /// node refuses further writes instead of proposing them with an unknown outcome.
     pub fn is_proposing(&self) -> bool {
         self.batcher.is_proposing()
     }
 
-    /// Returns the number of reads and writes that this replica has executed since it was opened.
+    /// Returns the number of reads and writes that this replica has executed since it was opened. The node
+    /// derives the group's load from it.
     pub fn operations(&self) -> u64 {
         self.reads.lookups() + self.entry_sizes().get_sample_sum() as u64
     }

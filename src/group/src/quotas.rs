@@ -1,6 +1,9 @@
-//! Keeps a group within its quotas: proposes what the `eviction` module selects, or refuses writes.
-//! The quotas are the group's share of its nodes' memory, and its share of each namespace's cluster-wide
-//! limits.
+//! Keeps a group within its quotas: proposes what the `eviction` module selects, or refuses writes. The
+//! quotas are the group's share of its nodes' memory, and its share of each namespace's cluster-wide limits.
+//!
+//! The file also evicts idle keys, and frees the memory of invalidated keys. Only the leader proposes
+//! evictions, but followers serve reads too. They therefore report their reads to the leader and exchange
+//! access frequencies with it. `quorate-cluster` calls these methods periodically, and carries the messages.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -44,7 +47,7 @@ impl ReplicaQuotas {
     }
 
     /// Returns the recently read keys, if this replica tracks them. Tracking starts when the group nears its
-    /// quotas.
+    /// quotas. A backup calls this to record which keys are hot.
     pub fn hot_keys(&self) -> Option<HotKeys> {
         self.leadership.applied.evictor.hot_keys(&self.leadership.map.read())
     }
@@ -62,7 +65,9 @@ impl ReplicaQuotas {
         if leads { ReadReport::new() } else { report }
     }
 
-    /// Returns the eviction of some idle keys. It is refused if their idle timeout changes first.
+    /// Returns the eviction of some idle keys. The batch carries the epochs (version numbers of the
+    /// settings) of the namespaces that have an idle timeout, so that it is refused if a timeout changes
+    /// first.
     fn idle_eviction(&self, leads: bool) -> Option<Batch> {
         let evictor = &self.leadership.applied.evictor;
         let map = self.leadership.map.read();
@@ -106,12 +111,14 @@ impl ReplicaQuotas {
     }
 
     /// Returns one chunk of this replica's access frequencies. Successive values of `iteration` cycle
-    /// through the chunks.
+    /// through the chunks. A follower sends the chunk to the leader and gets the merged chunk back, so that
+    /// the leader and any future leader know which keys are hot.
     pub fn frequency_chunk(&self, iteration: usize) -> Option<FrequencyChunk> {
         self.leadership.applied.evictor.frequency_chunk(&self.leadership.map.read(), iteration)
     }
 
-    /// Merges a chunk of another replica's access frequencies, and returns the merged chunk.
+    /// Merges a chunk of another replica's access frequencies, and returns the merged chunk. The leader
+    /// calls this with a follower's chunk, and the follower then calls it with the leader's result.
     pub fn merge_frequencies(&self, chunk: &FrequencyChunk) -> Option<FrequencyChunk> {
         self.leadership.applied.evictor.merge_frequencies(
             &self.leadership.map.read(),
@@ -120,7 +127,8 @@ impl ReplicaQuotas {
         )
     }
 
-    /// Returns whether the replica has received its group's share of memory.
+    /// Returns whether the replica has received its group's share of memory. Until then its eviction policy
+    /// is unknown, so write admission cannot rely on `can_evict`.
     pub fn are_known(&self) -> bool {
         self.leadership.applied.evictor.has_quotas()
     }
@@ -141,7 +149,9 @@ impl ReplicaQuotas {
         self.leadership.applied.map_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the map has grown by at least `bytes` since this last returned `true`.
+    /// Returns whether the map has grown by at least `bytes` since this last returned `true`. Write
+    /// admission then measures the node's memory again, because the periodic measurement is too late for
+    /// short commands that store a lot.
     pub fn take_growth(&self, bytes: u64) -> bool {
         let now = self.leadership.map.read().bytes();
         let has_grown = now >= self.growth_base.fetch_min(now, Ordering::Relaxed) + bytes;

@@ -55,7 +55,8 @@ impl ReplicaStatus {
         self.leadership.with_metrics(|metrics| self.leader_from(metrics))
     }
 
-    /// Returns the current term and its leader, alive or not, if this replica knows one.
+    /// Returns the current term and its leader, alive or not, if this replica knows one. The node counts
+    /// leader changes with it.
     pub fn leadership_seen(&self) -> Option<(u64, NodeId)> {
         self.leadership.with_metrics(|metrics| Some((metrics.current_term, metrics.current_leader?)))
     }
@@ -144,12 +145,14 @@ impl ReplicaStatus {
             && 2 * voters.iter().filter(|&&node| is_up(node)).count() > voters.len()
     }
 
-    /// Returns whether the replica has no log entries and no snapshot.
+    /// Returns whether the replica has no log entries and no snapshot. It may still have voted, in which
+    /// case Raft refuses to initialize it, and the node must write the first membership directly.
     pub fn is_empty(&self) -> bool {
         self.leadership.with_metrics(|metrics| metrics.last_log_index.is_none() && metrics.snapshot.is_none())
     }
 
-    /// Returns whether the replica has never taken part in the group: it has no vote and no log.
+    /// Returns whether the replica has never taken part in the group: it has no vote and no log. Raft can
+    /// initialize a new group only on such a replica.
     pub async fn is_pristine(&self) -> bool {
         matches!(self.leadership.raft.is_initialized().await, Ok(false))
     }

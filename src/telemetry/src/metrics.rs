@@ -1,4 +1,5 @@
-//! Prometheus metrics: histograms, and the rendering of a scrape. The `prometheus` crate implements both.
+//! Prometheus metrics: histograms, and the rendering of a scrape. The `prometheus` crate implements both,
+//! except for `RequestHistogram`, which is hand-written so that each thread records in a copy of its own.
 //!
 //! There is no registry. Each component owns its counters and histograms, and reports them when it is
 //! scraped:

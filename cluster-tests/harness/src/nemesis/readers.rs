@@ -39,8 +39,8 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Starts readers of keys `0..keys` at these nodes, plus one with a near cache per node in a stress
-    /// round. Times are relative to `epoch`.
+    /// Starts readers of keys `0..keys` at these nodes. In a stress round, each node also gets a reader that
+    /// reads through a near cache (a cache inside the client's process). Times are relative to `epoch`.
     pub(super) fn start(nodes: &[(u64, SocketAddr)], keys: u64, plan: &Plan, epoch: Instant) -> Self {
         let seed = plan.seed;
         let (stop, stopped) = tokio::sync::watch::channel(false);
@@ -121,8 +121,11 @@ impl ReadingClient {
         self.record(key, input, call_ns, result)
     }
 
-    /// Reads every key in one request, so that even a brief lag shows on a slow machine. The reads are
-    /// recorded as linearizable even with `local_reads`, so that the checker rejects the stale ones.
+    /// Reads every key in one request, so that even a brief lag shows on a slow machine.
+    ///
+    /// `local_reads` tests the checker itself: the reads are sent as `local` ones, which may be stale, but
+    /// are deliberately recorded as linearizable. The round should then fail, which shows that the checker
+    /// detects stale reads.
     async fn read_all(&mut self, local_reads: bool) -> Vec<Operation> {
         let level = if local_reads { Consistency::Local } else { Consistency::Linearizable };
         let reads: Vec<_> = (0..self.keys).map(|key| (workload::name(key), Input::Get(level))).collect();

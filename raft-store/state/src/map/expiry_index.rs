@@ -3,8 +3,8 @@
 //!
 //! To save memory, an item does not contain its key, which is looked up in the slot's table by hash and
 //! expiry time. Entries with the same expiry time, slot and hash have equal items, one each. The index has
-//! exactly one item per stored entry with an expiry time, except while a transaction has locked the key. It
-//! can therefore be rebuilt, and is not part of a snapshot.
+//! exactly one item per stored entry with an expiry time, but none for a key that a transaction has locked,
+//! because such a key must not expire. The index can therefore be rebuilt, and is not part of a snapshot.
 //!
 //! Items are stored in *runs*, which are sorted vectors of limited length. A run grows and shrinks in small
 //! steps to keep unused capacity low. Expiry times that arrive in order, as with a uniform TTL, fill the

@@ -25,6 +25,8 @@ fn prepare(id: u128, command: Command) -> Command {
     Command::Prepare(Prepare { is_pipeline: true, ..Prepare::lock(TxnId(id), txn) })
 }
 
+/// Returns the `Finish` that applies a transaction's writes and unlocks its keys. The transaction itself has
+/// committed earlier, as soon as all of its groups have prepared it.
 fn commit(id: u128) -> Command {
     Command::Finish(Finish { id: TxnId(id), commits: true })
 }
@@ -62,7 +64,8 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
         }
     });
     assert!(timeout(WHILE, &mut reading).await.is_err());
-    // This transaction commits, and its client sends the next write before the keys are unlocked.
+    // Transaction 2 has committed once it is prepared, so its client may send the next write before the
+    // `Finish` unlocks the keys.
     rig.write(&VOTERS, prepare(2, set("first", 1))).await;
     rig.write(&VOTERS, set("second", 1)).await;
     rig.write(&VOTERS, commit(1)).await;
@@ -75,6 +78,7 @@ async fn waiting_read_never_sees_a_write_without_the_transaction_before_it() {
 async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
     let rig = TestGroup::start(3, with_lease(LEASE)).await;
     let leader = rig.at(rig.leader().await);
+    // Returns the prepare of a transaction that only reads the key, and so takes a read lock on it.
     let reader = |id, name: &str| {
         let txn = Txn::new(Vec::new(), vec![Command::Get(Get::full(key(name)))]);
         Batch::new(&[Command::Prepare(Prepare::lock(TxnId(id), txn))])
@@ -96,6 +100,8 @@ async fn overlapping_read_locks_starve_neither_writes_nor_invalidations() {
         let mut reading = pin!(leader.latches().await_keys(&next));
         assert!(poll!(&mut reading).is_pending());
         rig.write(&VOTERS, commit(id)).await;
+        // The tickets are the write's places in the queues of its keys. The reader waits until they are
+        // dropped.
         let tickets = soon(writing).await.unwrap();
         assert!(poll!(&mut reading).is_pending());
         drop(tickets);

@@ -1,7 +1,8 @@
 //! Integration tests of a group: three replicas in one process, with partitions, restarts and leader changes.
 //!
-//! Tests wait for conditions with a deadline. They sleep only where time itself is under test: leases, vote
-//! hold-offs and key expiry.
+//! Tests wait for conditions with a deadline. They sleep where time itself is under test (leases, the
+//! periods in which a replica refuses to vote, and key expiry), to pace a load, or to show that nothing
+//! happens.
 
 mod batching;
 mod election;

@@ -2,9 +2,10 @@
 //! (`docs/design/security.md`). Connections are renewed one at a time. Without renewal, the later removal
 //! of the old CA would close all of them at once.
 //!
-//! The end that makes the calls always performs the replacement. The other end requests it with a `Reopen`
-//! frame. A relay only copies bytes and cannot send that frame, so the node that has connected to the relay
-//! watches the relay's certificate instead.
+//! On each connection, one end sends requests and the other serves them. The end that sends the requests
+//! always performs the replacement. The serving end, which is normally the one that did not dial, asks for
+//! it with a `Reopen` frame. A relay only copies bytes and cannot send that frame, so the node that has
+//! connected to the relay watches the relay's certificate instead.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -52,8 +53,11 @@ impl Renewals {
     }
 }
 
-/// Calls `start` once, when a connection with `peer` is to be renewed. `relay` is the node through which this
-/// node has opened it. Never returns: dropping the future lets the next connection begin.
+/// Waits until a connection with `peer` is to be renewed, and then calls `start` once, which begins or
+/// requests the replacement. `relay` is the node through which this node has opened the connection, if any.
+///
+/// Never returns. The renewal of the next connection may begin after a fixed time, or earlier if this future
+/// is dropped.
 pub(super) async fn schedule(
     context: &TransportContext,
     session: Option<Arc<Session>>,

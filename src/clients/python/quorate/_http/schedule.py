@@ -3,6 +3,9 @@
 Each call has one Schedule. It prefers the endpoint with the fewest of the call's attempts in flight, then one that is
 not avoided because of a recent failure, and then the one that was tried least. Only a repeated attempt at an endpoint
 waits for the backoff.
+
+A call can have several attempts in flight because it hedges: if its attempts are silent, it sends another one without
+ending them.
 """
 
 import math

@@ -1,4 +1,5 @@
-//! Batches, in which each write has its own record.
+//! Tests of batches with an `Idempotency-Key`. Each write of a batch has its own idempotency record: the
+//! stored result that is returned when the request is repeated.
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};

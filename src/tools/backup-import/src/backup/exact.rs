@@ -62,7 +62,8 @@ impl KeyIndex {
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct NamespacePlan {
     namespace: String,
-    /// The number of keys in the backup, including those that have expired since.
+    /// The number of keys in the backup, including those that have expired since. Distributed locks are not
+    /// counted.
     backup_keys: u64,
     deleted_keys: u64,
     /// The number of libraries that would be deleted, or replaced by different code.
