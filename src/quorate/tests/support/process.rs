@@ -87,6 +87,12 @@ impl Process {
         (self.resp, self.http) = listen_addresses(self.child.stderr.take().unwrap(), self.log.clone());
     }
 
+    /// Like [`Self::start_again`], for a node that exits before it listens.
+    pub(crate) fn run_again_until_exit(&mut self) -> std::process::Output {
+        self.child.wait().unwrap();
+        self.command.output().unwrap()
+    }
+
     pub(crate) fn pid(&self) -> Pid {
         Pid::from_child(&self.child)
     }

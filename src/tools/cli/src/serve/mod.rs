@@ -16,7 +16,7 @@ mod startup_report;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use futures_util::{StreamExt as _, stream};
 use quorate_backup_import::first_start::import_redis_files;
 use quorate_cli_io::error::{Exit, Failure, quote};
@@ -130,6 +130,16 @@ fn is_removal_confirmed(data_dir: &Path) -> bool {
 async fn serve(mut settings: Settings, security: Security) -> anyhow::Result<()> {
     let mut signals = Signals::new().context("cannot install the shutdown signal handlers")?;
     let hooks = hooks()?;
+
+    // The cluster never accepts a removed id again. Without this check, the node would wait for its former
+    // peers to confirm the removal a second time.
+    let Config { id, data_dir, .. } = &settings.node;
+    ensure!(
+        !is_removal_confirmed(data_dir),
+        "node {id} was removed from its cluster; to join again as a new node, delete its data directory {}, and \
+         start it with a new --id or with --auto-id",
+        data_dir.display()
+    );
 
     let listeners = Listeners::bind(&mut settings.node)?;
     process_setup::fit_connection_limits(&mut settings.node);
