@@ -38,6 +38,12 @@ async fn removed_node_says_so_and_exits_with_the_status_that_systemd_does_not_re
     second.wait_for_log("stopping: node 2 was removed from its cluster; to join again").await;
     let unit = include_str!("../../../deploy/systemd/quorate.service");
     assert!(unit.lines().any(|line| line == "RestartPreventExitStatus=7"));
+
+    // The node has recorded its removal, so a manual start ends at once, without contacting any peer.
+    let again = second.run_again_until_exit();
+    let log = String::from_utf8(again.stderr).unwrap();
+    assert_eq!(again.status.code(), Some(7), "{log}");
+    assert!(log.contains("node 2 was removed from its cluster") && !log.contains("serving"), "{log}");
 }
 
 #[tokio::test]
@@ -77,7 +83,7 @@ async fn probes_of_the_peer_port_are_not_logged() {
         // A client that speaks another protocol is still logged. Its line follows any lines of the probes.
         let mut other = TcpStream::connect(&address).await.unwrap();
         other.write_all(b"PING\r\n").await.unwrap();
-        let log = log_with(&nodes[0], if has_tls { "in plain text" } else { "a frame of" }).await;
+        let log = log_with(&nodes[0], if has_tls { "in plain text" } else { "not a Quorate peer" }).await;
 
         assert_eq!(log.matches("peer connection").count(), 1, "{log}");
     }
@@ -91,6 +97,20 @@ async fn http_port_as_a_seed_is_named_as_such() {
     let second = machine.spawn_with("cluster", 2, PRODUCTION[1], &[first[0].http.port()], &[]);
 
     second.waits_because("this is an HTTP port; use the node's peer port").await;
+}
+
+#[tokio::test]
+async fn seed_without_tls_is_reported_as_a_difference_in_the_tls_settings() {
+    let mut machine = Machine::new();
+    let first = machine.start_all("cluster", &PRODUCTION[..1]).await;
+    let certs = Certs::new();
+    use_peer_tls(&mut machine, &certs);
+
+    // The peer port closes the connection, whereas the HTTP port responds in plain text.
+    for (id, seed) in [(2, PRODUCTION[0]), (3, first[0].http.port())] {
+        let joining = machine.spawn_with("cluster", id, PRODUCTION[id - 1], &[seed], &[]);
+        joining.waits_because("all nodes have the same TLS settings").await;
+    }
 }
 
 #[tokio::test]

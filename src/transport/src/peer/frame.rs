@@ -106,6 +106,16 @@ pub(super) enum FrameError {
     TooLarge { bytes: usize, max: usize },
     #[error("an HTTP response, so this is an HTTP port; use the node's peer port (--peer, 7170 by default)")]
     HttpResponse,
+    #[error("a Redis error, so this is a Redis port; use the node's peer port (--peer, 7170 by default)")]
+    RedisError,
+    #[error("a TLS message, but this node uses no TLS with its peers; give all nodes the same TLS settings")]
+    TlsRecord,
+    #[error(
+        "text that begins with \"{}\", so it is not a Quorate peer; nodes must use each other's peer ports \
+         (--peer), and clients the HTTP or Redis port",
+        .0.escape_ascii()
+    )]
+    Text([u8; LENGTH_BYTES]),
     #[error("a frame shorter than its header")]
     TooShort,
     #[error("a frame of unknown kind {0}")]
@@ -163,11 +173,8 @@ pub(super) fn split(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Spl
     };
     let bytes = LENGTH_BYTES.saturating_add(u32::from_le_bytes(*length) as usize);
     if bytes > frame_bytes_max {
-        // The first bytes of an HTTP response read as a length of more than a gigabyte.
-        if length == b"HTTP" {
-            return Err(FrameError::HttpResponse);
-        }
-        return Err(FrameError::TooLarge { bytes, max: frame_bytes_max });
+        let too_large = FrameError::TooLarge { bytes, max: frame_bytes_max };
+        return Err(other_protocol(*length).unwrap_or(too_large));
     }
     if bytes < HEADER_BYTES {
         return Err(FrameError::TooShort);
@@ -182,9 +189,38 @@ pub(super) fn split(buffer: &mut BytesMut, frame_bytes_max: usize) -> Result<Spl
     Ok(Split::Frame(PeerFrame { kind, service: rest.get_u8(), call: rest.get_u64_le(), body: rest }))
 }
 
+/// Recognises the first bytes of another protocol, which read as the length of a very large frame.
+fn other_protocol(start: [u8; LENGTH_BYTES]) -> Option<FrameError> {
+    let is_text = start.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
+    match &start {
+        b"HTTP" => Some(FrameError::HttpResponse),
+        [b'-', ..] if is_text => Some(FrameError::RedisError),
+        // A TLS record begins with its type, here an alert or a handshake, and the major version 3.
+        [0x15 | 0x16, 3, ..] => Some(FrameError::TlsRecord),
+        _ => is_text.then_some(FrameError::Text(start)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_protocols_are_named() {
+        let cases: [(&[u8], &str); 6] = [
+            (b"HTTP/1.1 400", "an HTTP port"),
+            (b"-ERR unknown", "a Redis port"),
+            (b"\x16\x03\x01\x02\x00", "the same TLS settings"),
+            (b"SSH-2.0", r#"begins with "SSH-""#),
+            (b"*1\r\n$4", r#"begins with "*1\r\n""#),
+            (b"\0\0\0\x7f", "a frame of 2130706436 bytes"),
+        ];
+
+        for (start, expected) in cases {
+            let error = split(&mut BytesMut::from(start), 1024).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 
     fn frame(body: &'static [u8]) -> PeerFrame {
         PeerFrame { kind: FrameKind::Call, service: 7, call: u64::MAX - 1, body: Bytes::from_static(body) }

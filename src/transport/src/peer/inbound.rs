@@ -233,7 +233,7 @@ async fn run(mut stream: PeerStream, mut reader: FrameReader, inbound: InboundCo
 }
 
 /// The refusal for peers that speak plain text when this node expects TLS.
-const SPEAKS_TLS: &str = "this node requires TLS on peer connections";
+const SPEAKS_TLS: &str = "it requires TLS on peer connections; give all nodes the same TLS settings";
 
 /// Does the TLS handshake if certificates are in use, in which the peer proves that it is a node. Returns
 /// `None` if the peer is refused.

@@ -75,8 +75,27 @@ impl Identity {
             Ok(_) => self.metrics.done(Port::Dial),
             Err(error) => self.metrics.failed(Port::Dial, Reason::of(error)),
         }
-        dialled.map_err(|error| io::Error::new(error.kind(), format!("TLS: {error}")))
+        dialled.map_err(explain_dial_error)
     }
+}
+
+/// Adds the probable cause to an error of the handshake with a peer, if that peer has not responded in TLS.
+fn explain_dial_error(error: io::Error) -> io::Error {
+    const REMEDY: &str = "check that this is a peer port, and that all nodes have the same TLS settings";
+
+    if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+        let detail = format!(
+            "the peer closed the connection during the TLS handshake; unless it is stopping, {REMEDY}"
+        );
+        return io::Error::new(io::ErrorKind::ConnectionAborted, detail);
+    }
+
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    if matches!(cause, Some(rustls::Error::InvalidMessage(_))) {
+        return io::Error::new(error.kind(), format!("the peer's response is not TLS; {REMEDY}"));
+    }
+
+    io::Error::new(error.kind(), format!("TLS: {error}"))
 }
 
 #[cfg(test)]
