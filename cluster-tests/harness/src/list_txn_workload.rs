@@ -31,7 +31,8 @@ const LISTS: u64 = 6;
 const LIST_LIFETIME: Duration = Duration::from_secs(5);
 /// Most lists in one transaction.
 const LISTS_MAX: usize = 4;
-/// The methods of transactions that are sent alone.
+/// The methods of transactions that are sent alone, outside a pipeline. `DiscoveringScript` is an `EVAL`
+/// that declares only its first key, so the node discovers the others while the script runs.
 const METHODS: [TxnMethod; 5] =
     [TxnMethod::Script, TxnMethod::DiscoveringScript, TxnMethod::Multi, TxnMethod::Single, TxnMethod::Read];
 /// The fraction of requests that are pipelines.

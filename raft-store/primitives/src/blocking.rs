@@ -42,7 +42,8 @@ pub const fn runs_inline() -> bool {
 /// dropped.
 ///
 /// # Errors
-/// If the work panicked, or if the runtime shut down before it started.
+/// If the work panicked, or if the runtime shut down before it started. In a simulation the work runs on
+/// the calling thread, so a panic unwinds into the caller instead.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     if runs_inline() {
         let done = work();

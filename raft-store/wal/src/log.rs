@@ -130,7 +130,8 @@ impl SharedLog {
         Self::run(disk, options, recovered).map_err(WalError::io("starting the log"))
     }
 
-    /// Starts the two threads of a recovered log.
+    /// Starts the two threads of a recovered log: the writer, and the segment thread, which preallocates
+    /// segments and removes old ones.
     fn run(disk: Arc<dyn Disk>, options: WalOptions, recovered: Recovered) -> io::Result<Self> {
         let (shared, writer) = LogShared::begin(disk, options, recovered, |shared, pool, next| {
             let waker = shared.clone();
@@ -151,6 +152,8 @@ impl SharedLog {
     /// Returns all groups in the log, including those with only a purge record or a vote.
     pub fn groups(&self) -> Vec<GroupId> {
         let memory = self.memory();
+        // The view has the entries that callers can read, even if they are still queued. The index
+        // describes what has been written. A group may be in only one of the two.
         let mut groups: Vec<GroupId> = memory.view.groups.keys().copied().collect();
         groups.extend(memory.index.groups().keys().filter(|group| !memory.view.groups.contains_key(group)));
         groups.sort_unstable();
@@ -435,7 +438,8 @@ impl SharedLog {
         self.inner.shared.supply.full()
     }
 
-    /// Writes all queued operations and stops the log. Later operations fail.
+    /// Writes all queued operations and stops the log. Later operations fail. Only the first caller waits
+    /// for the writer thread, so a concurrent call may return before the queue is written.
     ///
     /// # Errors
     ///

@@ -4,7 +4,8 @@
 //! It works on a copy of the user registry, the list of users that the meta group replicates. The node
 //! passes in the registry whenever it changes, and reports whenever a quorum has confirmed that the copy is
 //! current. If the last confirmation is older than `USERS_UNCONFIRMED_MAX`, no user of the registry is
-//! accepted; otherwise a partitioned node would accept deleted users indefinitely.
+//! accepted; otherwise a partitioned node would accept deleted users indefinitely. Requests for the metrics
+//! are exempt, so that a node can still report that it has lost its quorum.
 //!
 //! The root token, an all-powerful credential in the node's configuration, needs no confirmation. Neither
 //! does the user `default` if it has never been changed, so that a cluster without passwords can be
@@ -288,6 +289,8 @@ impl Authenticator {
         }
         let Some(caller) = caller else {
             if !self.allows_guessing {
+                // The digest identifies this pair of password and name, so that the limiter can recognize a
+                // repetition of the same wrong credentials.
                 let credentials = Digest::of(&[digest.to_hex().as_bytes(), name].concat());
                 limiter.record_failure(from, credentials, now.boot_ms);
             }
@@ -316,7 +319,8 @@ impl Authenticator {
     /// As in Redis, a client stays signed in when its user is disabled or gets another password.
     ///
     /// # Errors
-    /// `Denied::Invalid` if the user was deleted.
+    /// `Denied::Invalid` if the user was deleted, or if the client was accepted on the assumption that
+    /// `default` needs no password, and the registry now shows otherwise.
     #[inline]
     pub fn refresh(&self, caller: &Caller) -> Result<Option<Caller>, Denied> {
         if caller.0.generation == self.generation.load(Acquire) || caller.0.basis == Basis::Root {

@@ -74,7 +74,8 @@ impl HistoryReader {
             }
         }
 
-        // An operation that never completed lasts until the end of the history.
+        // An operation that never completed lasts until the end of the history. It keeps the default
+        // outcome, `Unknown`, so it may or may not have taken effect.
         let end_ns = history.iter().map(|op| op.return_ns.max(op.call_ns)).max().unwrap_or_default();
         for left in running.values() {
             history[*left].return_ns = end_ns;

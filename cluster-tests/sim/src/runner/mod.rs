@@ -24,13 +24,15 @@ use crate::world::{clock, panics};
 
 /// The stack size of a simulation thread, in bytes. Futures are large in debug builds.
 const STACK_BYTES: usize = 16 << 20;
-/// The real time after which a simulation counts as stuck if its time has not advanced. It includes the final
-/// checks.
+/// The real time between two samples of a simulation's clock. The simulation counts as stuck if two
+/// consecutive samples are equal. The interval must also allow for the final checks, during which that
+/// clock stands still.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Simulates one seed on a new thread of this process. If it is the first simulation in the process, its
-/// trace equals that of [`crate::run_in_subprocess`]. The thread of a stuck simulation runs until the process
-/// exits.
+/// trace equals that of [`crate::run_in_subprocess`]. Later simulations may differ, because tokio numbers
+/// the runtimes in a process and derives from that number which `select!` branch it polls first. The thread
+/// of a stuck simulation runs until the process exits.
 ///
 /// # Panics
 /// If a thread or temporary directory cannot be created.

@@ -14,7 +14,10 @@ export type ProblemType =
   | "not-a-number" | "locked" | "queue-full" | "rate-limited" | "internal" | "origin-failed" | "no-leader"
   | "not-ready" | "moving" | "timeout" | "quota-exceeded" | "disk-full" | (string & {});
 
-/** The base class of the errors of a call. An invalid argument is a `TypeError` instead, and nothing is sent. */
+/**
+ * The base class of the errors of a call. An invalid argument is a `TypeError` instead, and nothing is sent.
+ * `CacheUnavailable`, `WaitTimeout`, `LockTimeout` and `LockLost` do not extend this class, and have no `outcome`.
+ */
 export class QuorateError extends Error {
   override name = "QuorateError";
   /** Whether the write has happened. It is undefined for a read. */
@@ -56,7 +59,10 @@ export class ConnectionError extends QuorateError {
   override name = "ConnectionError";
 }
 
-/** A request was sent, but no response arrived before the call's deadline. */
+/**
+ * A request was sent, but no response arrived before the call's deadline, or the cluster operation that the call
+ * waits for was still running then. A write may still happen: see `outcome`.
+ */
 export class TimeoutError extends QuorateError {
   override name = "TimeoutError";
 }
@@ -66,7 +72,10 @@ export class AbortError extends QuorateError {
   override name = "AbortError";
 }
 
-/** A load, a lock or a method of `Cache` could not reach the cache. `cause` is the error of the request. */
+/**
+ * A load (a read that computes and stores a missing value), a lock or a method of `Cache` could not use the cache,
+ * for example because it is unreachable or did not reply in time. `cause` is the error of the request.
+ */
 export class CacheUnavailable extends Error {
   override name = "CacheUnavailable";
 }

@@ -96,6 +96,8 @@ fn record_recovery(metadata: &mut ClusterMetadata, recovery: &PendingRecovery, s
     for &node in &recovery.lost_nodes {
         metadata.remove_node(node);
     }
+    // The version floor is above every key version that the lost log entries may have assigned. The
+    // recovery has advanced its groups to it, so that no version is used twice.
     metadata.version_floor = recovery.version_floor;
     // Forget the recorded slot epochs (the versions of each group's set of slots), because a recovered
     // group may have returned to an earlier epoch.

@@ -24,9 +24,11 @@ pub(super) struct Sweep(Mutex<SweepState>);
 struct SweepState {
     /// The scan in progress, if any.
     pass: Option<SweepPass>,
-    /// The start of a scan that found nothing. Invalidations from before it can be dropped.
+    /// The start of a scan that found nothing. Invalidations from before it can be dropped. They are purged
+    /// `INVALIDATION_PURGE_DELAY` after that start.
     clean: Option<SweepStart>,
-    /// The version of the last invalidation covered by a scan that found no invalidated keys.
+    /// The version of the last invalidation covered by a scan that found no invalidated keys. No new scan
+    /// starts until there is a later invalidation, or a purge resets this to 0.
     swept: u64,
 }
 
@@ -80,6 +82,8 @@ impl Sweep {
             return SweepStep::Idle;
         }
 
+        // The delay is not needed for correctness. It only throttles the scans, which would otherwise run
+        // back to back while an old fill lease keeps an invalidation in the table.
         if let Some(SweepStart { version, epoch, .. }) =
             state.clean.take_if(|clean| now.duration_since(clean.at) >= INVALIDATION_PURGE_DELAY)
         {

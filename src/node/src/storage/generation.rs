@@ -4,7 +4,8 @@
 //! The files themselves do not reveal that: an old log beside newer snapshots is a valid state for Raft,
 //! and some crashes leave one. The directory therefore has one empty file, `generation-N`, which is renamed
 //! to the next number at each start and each snapshot. Unpacking an archive deletes nothing, so it adds a
-//! second such file with an older number. A crash cannot leave two, because a rename is atomic.
+//! second such file with an older number, unless the number has not changed since the archive was made.
+//! That case is not detected. A crash cannot leave two, because a rename is atomic.
 
 use std::fs::{self, File};
 use std::io;

@@ -31,8 +31,9 @@ use crate::reads::fetch::Fetched;
 use crate::{Read, ReadOk, WriteOk};
 
 impl Coordinator {
-    /// Executes a command in a transaction of its own. After a `moving` error, the caller routes it again.
-    /// The future is boxed, so that the front ends do not compile the commit protocol again.
+    /// Executes a command in a transaction of its own. After a `moving` error, which means that a key's
+    /// slot is migrating to another group, the caller routes the command again. The future is boxed, so
+    /// that the front ends do not compile the commit protocol again.
     pub(crate) fn write_cross_group<'a>(
         &'a self,
         command: &'a Command,
@@ -62,6 +63,8 @@ impl Coordinator {
     /// because each group can execute its own commands.
     fn divisible_branch<'a>(&self, command: &'a Command) -> Option<&'a Branch> {
         match command {
+            // A plain branch needs no check: it comes from an HTTP transaction, whose operations have one
+            // key each. An idempotent request can wrap a command with keys in several groups.
             Command::Branch(branch) => Some(branch),
             Command::Idempotent(once)
                 if command.nested().all(|nested| self.router.is_one_group(nested.keys())) =>

@@ -43,7 +43,8 @@ pub enum Format {
 pub struct Output {
     /// The format that the user has selected.
     pub format: Format,
-    /// Whether the reader has closed the pipe, so that further output is discarded.
+    /// Whether the reader has closed the pipe, so that further output is discarded. Writes still return
+    /// `Ok`, so a command that streams output checks this field to know when to stop.
     pub closed: bool,
 }
 
@@ -116,8 +117,9 @@ impl Output {
     }
 }
 
-/// Makes all later output wait at most a second for its reader, and drops what the reader does not accept.
-/// A command that runs nodes calls this, because it must react to signals even if its output is not read.
+/// Makes each later write drop its remaining bytes once the reader has accepted nothing for a second. A
+/// write to a slow reader may take longer in total. A command that runs nodes calls this, because it must
+/// react to signals even if its output is not read.
 pub fn drop_when_blocked() {
     DROPS_WHEN_BLOCKED.store(true, Ordering::Relaxed);
 }

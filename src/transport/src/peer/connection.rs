@@ -148,6 +148,8 @@ async fn read_all(
             if frame.kind == FrameKind::Keepalive {
                 continue;
             }
+            // Status messages and their pongs are background traffic that flows even on an idle connection,
+            // so they are not counted as received frames.
             if !matches!(frame.kind, FrameKind::Status | FrameKind::Pong) {
                 context.counters.frames_in.add(1);
             }

@@ -36,6 +36,8 @@ class EventStream:
         return bool(chunk)
 
     def _read_line(self, line: bytes) -> None:
+        # This is not a general parser of server-sent events. It relies on what a node sends: every event has a name
+        # and at most one `data` line.
         if line:
             name, _, value = line.partition(b":")
             self._fields[name] = value.removeprefix(b" ")

@@ -7,9 +7,11 @@ use quorate_state::map::{ChangeKind, ChangeRecord, RemovalCause, Revision};
 /// The position of a reply or a change in the history of a key. The default is before every change.
 ///
 /// There are two measures: the *revision*, a position in the history of the key's group, and the key's
-/// *version*. A read outside the Raft log knows its revision. A command in the log knows only the version,
-/// because a cross-group transaction replies before its writes get a revision. Revisions are compared only
-/// with revisions, and versions with versions.
+/// *version*, the number that its latest write took from the group's counter. A read outside the Raft log
+/// knows its revision. A command in the log knows only the version, because a cross-group transaction
+/// reserves its versions when it prepares, and replies before its writes get their revision, which happens
+/// when the group applies the commit. Revisions are compared only with revisions, and versions with
+/// versions. Either comparison is enough to prove that a reply includes a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct AsOf {
     revision: Revision,
