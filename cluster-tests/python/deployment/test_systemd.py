@@ -26,6 +26,7 @@ RESET = f"""
 
 class Host:
     """A machine from --hosts, given as IP=COMMAND. Calling it runs a shell script there as root."""
+
     def __init__(self, specification):
         self.address, _, shell = specification.partition("=")
         self.prefix = shlex.split(shell)

@@ -81,6 +81,7 @@ def commands(step):
 
 def matches(expected, actual, options):
     """Compares output. `...` matches any text within a line or, on its own, any number of lines."""
+
     def lines(text):
         if "ids vary" in options:
             text = re.sub(r"(?=[\w-]*\d)[\w-]{8,}", "0", text)

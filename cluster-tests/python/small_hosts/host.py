@@ -1,5 +1,4 @@
-"""Helpers for the tests of small hosts: a memory cgroup or a small file system for a node, and clients that fill them.
-"""
+"""Helpers for tests of small hosts: a memory cgroup or a small file system for a node, and clients that fill them."""
 
 import os
 import random
