@@ -16,7 +16,7 @@ from support.processes import WAIT_SECONDS_MAX, wait_until
 SLOW, VERY_SLOW = 150_000, 400_000
 # The thread of a node that writes and syncs its log.
 THREAD = "wal"
-# Clients, and pipelined writes per client. Together they exceed the two full log entries that a leader
+# Clients, and pipelined writes per client. In total they exceed the two full log entries that a leader
 # keeps in flight (`FULL_PROPOSALS_IN_FLIGHT_MAX`), so the other writes must queue.
 BURST_CLIENTS, BURST_WRITES = 60, 1000
 

@@ -63,8 +63,8 @@ impl SnapshotDatabase {
     }
 
     /// Returns the value of `key`. Reads can run concurrently. Closes the database after every
-    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if all databases together exceed their
-    /// limit.
+    /// `cache_bytes_max` bytes read, to drop sled's cache, and sooner if the total of all databases exceeds
+    /// its limit.
     pub(crate) fn get(&self, key: &[u8], cache_bytes_max: usize) -> Result<Option<Bytes>> {
         let value = self.read(|handle| handle.get(key))?;
         let bytes = value.as_ref().map_or(0, Bytes::len);

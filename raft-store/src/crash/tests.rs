@@ -1,4 +1,4 @@
-//! Power-loss tests of the log and the snapshot store together. A *plan* is a list of steps, such as
+//! Power-loss tests of the log combined with the snapshot store. A *plan* is a list of steps, such as
 //! appending entries or installing a snapshot. Each plan is run once for every disk operation that it
 //! causes, with a power loss at that operation. The restarted node is then checked against a model of each
 //! replica.

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn gaps_in_the_heap_leave_less_for_the_copies() {
-        // The heap and its gaps take 119 of the 120 MiB that may be resident, which leaves room for 128
+        // The heap and its gaps take 119 of the 120 MiB that may be resident, which leaves space for 128
         // commands.
         let limits = CopyGate::new(100 << 20, 120 << 20);
         let gate = Arc::new(CopyGate { heap_bytes: || 69 << 20, gap_bytes: || 50 << 20, ..limits });

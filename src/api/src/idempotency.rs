@@ -2,7 +2,7 @@
 //! and it is executed at most once (`docs/design/idempotency.md`).
 //!
 //! The group stores the result of the first copy in an *idempotency record*, and returns it to the later
-//! copies. The HTTP and Redis front ends both call `IdempotencyKey::wrap` to turn a command into an
+//! copies. The HTTP and Redis front ends both call `IdempotencyKey::wrap` to convert a command into an
 //! idempotent one, and `ReplyShape::unwrap` to convert the reply back.
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The user registry: all users of a cluster, as stored in the meta group, and the rules for changing them.
 //!
 //! Changes are made on behalf of a calling user. The caller can grant only the rights (`admin`, `metrics`,
-//! `replicate`) and namespaces that it holds, and cannot alter a user who holds more. Permissions for
+//! `replicate`) and namespaces that it holds, and cannot alter a user that holds more. Permissions for
 //! commands, keys and channels are not compared: as in Redis, a user that may run `ACL SETUSER` may grant
 //! any of them. A node also adds the users of its configuration when it starts: see `seed` and
 //! `reconfigure`.

@@ -32,7 +32,7 @@ impl CommitDemand {
     }
 
     /// Returns whether there was a read recently. A read counts from the first call after it, which comes
-    /// soon: the follower calls this for every append, heartbeats included, to tell the leader in its
+    /// soon: the follower calls this for every append, heartbeats included, to notify the leader in its
     /// response whether it needs prompt commits.
     pub(crate) fn is_active(&self) -> bool {
         let mut until = self.until.lock();

@@ -8,8 +8,8 @@
 //! | 0, negative, fractional, larger, or not a number | 422 `invalid-value`; nothing changes |
 //!
 //! The same limits apply to `?ttl=30s` and `Cache-Control: max-age=30`. `Expiry::JitteredMs` lets the
-//! namespace's TTL jitter shorten the TTL, so that keys that are written together do not all expire
-//! together.
+//! namespace's TTL jitter shorten the TTL, so that keys that are written at once do not all expire
+//! at once.
 
 use axum::http::{HeaderMap, header};
 use quorate_api::error::Result;

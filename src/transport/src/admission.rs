@@ -49,7 +49,7 @@ pub struct Ticket {
     user: OnceLock<String>,
 }
 
-/// The error for a user who already has as many of a listener's connections as one user may have.
+/// The error for a user that already has as many of a listener's connections as one user may have.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "max number of clients reached: this user has {0} connections to this port, and the rest are reserved; close some"

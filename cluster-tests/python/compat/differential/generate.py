@@ -1,7 +1,7 @@
 """Generates the cases of the differential test, which sends the same commands to Quorate and to Redis or Valkey.
 
 A case is a protocol version and a list of steps, and is generated from a seed and the templates in grammar.py. A step
-is a list of commands that belong together. When a case fails, the test shrinks it by removing whole steps.
+is a list of commands that depend on each other. When a case fails, the test shrinks it by removing whole steps.
 """
 
 import random

@@ -14,8 +14,8 @@ pub enum Expiry {
     Never,
     /// The key expires this many milliseconds of group time after the command is applied.
     AfterMs(u64),
-    /// Like `AfterMs`, but shortened by the namespace's TTL jitter, so that keys that are written together
-    /// do not all expire together. A conditional command gets no jitter, because its key may be a lock.
+    /// Like `AfterMs`, but shortened by the namespace's TTL jitter, so that keys that are written at once
+    /// do not all expire at once. A conditional command gets no jitter, because its key may be a lock.
     JitteredMs(u64),
     /// The key's current expiry time, if any. A new key gets that of [`Expiry::Default`].
     Keep,

@@ -103,7 +103,7 @@ mod tests {
         assert_eq!(Tags::of([""]), Err(InvalidTags));
         assert_eq!(Tags::of([[1; 256]]), Err(InvalidTags));
 
-        // Together, these exceed `TAGS_BYTES_MAX` (1,024).
+        // In total, these exceed `TAGS_BYTES_MAX` (1,024).
         assert_eq!(Tags::of((0..5u8).map(|n| [n; 205])), Err(InvalidTags));
 
         // Each tag follows its length. The cases: no tags, an empty tag, a truncated tag, an empty second

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// A key's version comes from the same counter, but a cross-group transaction reserves its versions when it
 /// prepares, and its writes become visible only when it commits. A read at a revision above such a version
-/// may therefore still find the old entry. To tell whether a read includes a change, compare their
+/// may therefore still find the old entry. To determine whether a read includes a change, compare their
 /// revisions, or two versions of the same key, but never the read's revision with the change's version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);

@@ -129,7 +129,7 @@ fn a_lost_checkpoint_is_refused() {
 fn a_newer_format_is_refused_by_name() {
     let disk = log(1);
 
-    // Byte 8 is the low byte of the format version. Flipping bit 1 turns version 1 into 3.
+    // Byte 8 is the low byte of the format version. Flipping bit 1 changes version 1 to 3.
     disk.flip(&segment_name(1), 8 * 8 + 1);
     let error = TestWal::open(&disk).map(|_| ()).unwrap_err();
     assert!(

@@ -225,7 +225,7 @@ async fn a_contended_read_that_exceeds_a_transaction_fails_instead_of_tearing() 
     let part = ValuePart::Full;
     let read = |key: &Key| Read { key: key.clone(), consistency, max_staleness: None, part: part.clone() };
 
-    // Each read returns 1 MiB, so together they exceed the size limit of a transaction's reply.
+    // Each read returns 1 MiB, so in total they exceed the size limit of a transaction's reply.
     let mut reads = vec![read(&keys[0]); (quorate_primitives::limits::REPLY_BYTES_MAX >> 20) + 1];
     reads.push(read(&keys[1]));
     // This is the last step of a read whose keys keep changing.

@@ -118,7 +118,7 @@ fn data_on_a_tmpfs_is_evicted_before_the_volume_is_full() {
 #[test]
 fn gaps_lower_the_limit_only_if_they_do_not_fit_beside_the_data() {
     // Gaps are memory that the process holds but does not use, because of fragmentation. This plan has 191
-    // MiB for data and gaps together: 176 for data, and 15 to spare. The limit never falls below a quarter
+    // MiB for data plus gaps: 176 for data, and 15 to spare. The limit never falls below a quarter
     // of `memory_max`.
     let plan = MemoryPlan::new(Some(256 * MIB), u64::MAX);
     let limit = |memory_max, gaps| plan.limit_beside_gaps(memory_max * MIB, gaps * MIB) / MIB;

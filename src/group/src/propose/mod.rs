@@ -412,7 +412,7 @@ struct BatchWorker {
     evictions: Arc<Semaphore>,
     gate: Arc<PauseGate>,
     throttle: Arc<WriteThrottle>,
-    /// Is told the latency of each entry, so that it can slow snapshot transfers that delay clients.
+    /// Receives the latency of each entry, so that it can slow snapshot transfers that delay clients.
     snapshot_throttle: Arc<SnapshotThrottle>,
     #[cfg(feature = "mutants")]
     ahead: crate::mutants::Ahead,

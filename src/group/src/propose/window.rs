@@ -65,7 +65,7 @@ impl Window {
             let is_full = || BatchBuilder::is_full_at(commands, bytes + entries * generated_bytes());
 
             // The first two entries may have any size. Further ones are admitted only while all entries in
-            // flight together are smaller than one full entry.
+            // flight are in total smaller than one full entry.
             if entries < FULL_PROPOSALS_IN_FLIGHT_MAX || entries < PROPOSALS_IN_FLIGHT_MAX && !is_full() {
                 return;
             }

@@ -95,7 +95,7 @@ pub struct Reads {
     /// The majority that confirmed the last read round. The next read round queries these voters first.
     quickest: Mutex<BTreeSet<NodeId>>,
     leader_lease: LeaderLease,
-    /// Is told the latency of each read round, so that it can slow snapshot transfers that delay clients.
+    /// Receives the latency of each read round, so that it can slow snapshot transfers that delay clients.
     snapshot_throttle: Arc<SnapshotThrottle>,
     /// When the newest read round began whose index this replica has applied, in ms of the boot clock,
     /// which also counts the time for which the machine is suspended. The stored value is that time plus

@@ -171,7 +171,7 @@ impl Inbound {
         });
     }
 
-    /// Tells a node that considers a fast failover whether this replica would vote for it.
+    /// Reports to a node that considers a fast failover whether this replica would vote for it.
     fn poll(&self, poll: Poll, responder: Responder) {
         let election = self.election.clone();
         task::spawn(async move {

@@ -136,7 +136,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) group: GroupId,
     pub(crate) node: NodeId,
     pub(crate) transport: Transport,
-    /// The snapshot that is being sent, which is retained together with the log after it.
+    /// The snapshot that is being sent, which is retained, as is the log after it.
     pub(crate) outgoing: Arc<OutgoingSnapshot>,
     pub(crate) throttle: Arc<SnapshotThrottle>,
     pub(crate) appends: Arc<AppendTimes>,

@@ -2,7 +2,7 @@
 //!
 //! Each event id is a cursor (a position in the feed), followed by a dot and the namespace's Redis database
 //! number unless that is 0. A client can resume on any node by sending the last id in `Last-Event-ID`. A
-//! `reset` event tells the client that it may have missed changes.
+//! `reset` event notifies the client that it may have missed changes.
 
 use std::io::Write;
 use std::time::Duration;

@@ -157,7 +157,7 @@ async fn execute_json(shared: Arc<RespShared>, request: JsonCommands) -> Vec<Jso
     }
     let count = commands.len();
 
-    // The error code if the replies are lost. Only `UNKNOWN` tells the client that writes may have been
+    // The error code if the replies are lost. Only `UNKNOWN` warns the client that writes may have been
     // applied.
     let code = if commands.iter().all(only_reads) { "OOM" } else { "UNKNOWN" };
     if is_transaction {
@@ -212,7 +212,7 @@ async fn execute(shared: Arc<RespShared>, caller: Caller, commands: &[Frame]) ->
     let mut out = BytesMut::new();
     let mut at = 0;
     while at < commands.len() && out.len() < RESP_OUTPUT_BYTES_MAX {
-        // A run is as many of the next commands as the executor can submit together.
+        // A run is as many of the next commands as the executor can submit as one request.
         let run = executor::execute_run(&shared, &mut session, commands, at, &mut out);
         at = trace::scope(trace::Protocol::Resp, Box::pin(run)).await;
         if session.client.account.is_evicted() {

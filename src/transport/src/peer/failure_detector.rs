@@ -1,5 +1,5 @@
 //! The failure detector of one peer. Each heartbeat interval without a sign of life counts as a miss,
-//! unless the peer has announced that silence. `failure_detector_state` turns the misses into a state.
+//! unless the peer has announced that silence. `failure_detector_state` derives a state from the misses.
 //!
 //! Any data from the peer's event loop is such a sign. A *status*, the periodic message from the peer's
 //! liveness thread, is weaker, because it takes another connection than calls do. It neither revives a

@@ -38,7 +38,7 @@ pub(super) enum Command {
     MSetNx(Vec<KeyId>, String),
     Append(KeyId, String),
     Del(Vec<KeyId>),
-    /// Stores a value with the round's tag: a label by which keys are invalidated together, not a hash tag.
+    /// Stores a value with the round's tag: a label by which keys are invalidated at once, not a hash tag.
     SetTagged(KeyId, String),
     /// Invalidates the round's tag. An invalidation is not atomic across groups, so the history contains this
     /// command once for each key.

@@ -18,7 +18,7 @@ pub(super) enum Mix {
     /// Writes of single strings, one after another.
     Sequences,
     /// Fill leases (exclusive rights to fetch a missing key), cached absences, tags (labels by which keys
-    /// are invalidated together) and deletes.
+    /// are invalidated at once) and deletes.
     Caching,
     /// A few elements that move between lists.
     Queues,

@@ -5,7 +5,7 @@
 //! The model has the keys of one test *round*: a few pipelines on keys that no other round uses.
 //!
 //! It has no clock, so a key with a TTL may disappear at any point. A *tag* is a label by which keys are
-//! invalidated together, and each round has one.
+//! invalidated at once, and each round has one.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -30,7 +30,7 @@ pub(crate) fn check_contention(sim: &mut Simulation) -> Result<(), Violation> {
         return Ok(());
     }
     contend(sim, false)?;
-    // Transactions without conditions are merged and committed together, but those with conditions are
+    // Transactions without conditions are merged into one commit, but those with conditions are
     // committed separately, so they compete for the locks.
     contend(sim, true)
 }

@@ -103,7 +103,7 @@ fn commands_after_a_full_entry_budget_are_left_for_a_retry() {
     let replies = fixture.0.apply(&arbitrary::packed(2_000, 0, &commands)).unwrap().replies;
     assert!(matches!(replies[..2], [Reply::Found(Some(_)), Reply::Found(Some(_))]));
 
-    // `Locked` tells the node to propose a command again. No key is locked here.
+    // `Locked` makes the node propose a command again. No key is locked here.
     assert_eq!(replies[2..4], [Reply::Rejected(Rejection::Locked), Reply::Rejected(Rejection::Locked)]);
     assert_eq!(replies[4], Reply::Done, "internal commands are never retried, so they must be applied");
     assert_eq!(fixture.entry().value.len(), ENTRY_BUDGET_BYTES / 2);

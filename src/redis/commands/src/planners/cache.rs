@@ -73,7 +73,7 @@ struct Options {
     refresh_ms: Option<u64>,
     /// The TTL of the value, or of the record that there is none.
     px_ms: Option<u64>,
-    /// Labels by which the key can later be invalidated together with others.
+    /// Labels by which the key can later be invalidated, along with others.
     tags: Option<Tags>,
 }
 

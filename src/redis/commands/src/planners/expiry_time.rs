@@ -77,7 +77,7 @@ pub(super) enum ExpiryTime {
 
 impl ExpiryTime {
     /// Returns the expiry of a write. A TTL is subject to jitter: a namespace (Redis database) can be
-    /// configured to shorten TTLs, so that keys that are written together do not all expire together.
+    /// configured to shorten TTLs, so that keys that are written at once do not all expire at once.
     pub(super) fn of_write(self) -> Expiry {
         match self {
             Self::AfterMs(ttl_ms) => Expiry::JitteredMs(ttl_ms),

@@ -5,7 +5,7 @@
 //! at least `n`. `differs` states a difference from Redis, for `docs/reference/redis-compatibility.md`.
 //!
 //! `WritesMetaGroup` marks a subcommand that may write to the Raft group with the cluster's metadata.
-//! `AllDatabases` marks one that is refused to a user who is limited to some databases.
+//! `AllDatabases` marks one that is refused to a user that is limited to some databases.
 
 use quorate_commands::planners::spec::{Property, Spec};
 

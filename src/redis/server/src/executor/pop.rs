@@ -45,7 +45,7 @@ impl Executor<'_> {
             let found = self.node.read_many(reads, read_deadline).await;
             let Some(first) = first_present(&found)? else {
                 // The keys may have been read at different times, so finding each one empty does not prove
-                // that they were ever empty together.
+                // that they were ever empty at the same time.
                 if is_unconditional || self.is_snapshot(&keys, &found, read_deadline).await? {
                     return Ok(Some(empty_reply));
                 }

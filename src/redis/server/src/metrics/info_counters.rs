@@ -27,7 +27,7 @@ pub(crate) struct Totals {
 pub(crate) struct CommandStats {
     pub(crate) calls: u64,
     /// The total latency of the command's calls, from start to reply. In a batch (pipelined commands that
-    /// are executed together), every command counts the latency of the whole batch.
+    /// are executed as one request), every command counts the latency of the whole batch.
     pub(crate) total_us: u64,
     /// The calls by their latency. Bucket `i` has those of up to 2^`i` µs that are in no earlier one.
     pub(crate) latencies: [u64; LATENCY_BUCKETS],

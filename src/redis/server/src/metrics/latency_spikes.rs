@@ -1,5 +1,5 @@
 //! The latency spikes that `LATENCY` reports: the batches (one or more pipelined commands that are executed
-//! together) that took at least `latency-monitor-threshold`.
+//! as one request) that took at least `latency-monitor-threshold`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;

@@ -52,7 +52,7 @@ impl Default for CommandRows {
 pub(crate) struct RespMetrics {
     rows: PerThread<CommandRows>,
     /// The command latency histogram. Each command is counted with the latency of its batch (the pipelined
-    /// commands that were executed together).
+    /// commands that were executed as one request).
     latency: RequestHistogram,
     /// Error counts by error code. Scripts can invent codes, so their number is limited.
     errors: Mutex<BTreeMap<String, u64>>,

@@ -51,7 +51,7 @@ pub(crate) async fn eval_batch(call: &mut Call<'_>, requests: &[(EvalVariant, &[
         return eval_with(call, LibraryView::default(), requests).await;
     };
     // Read-only functions need not wait until a linearizable read has confirmed this node's copy of the
-    // libraries. They run meanwhile, and run again if the copy turns out to be outdated.
+    // libraries. They run meanwhile, and run again if the copy proves to be outdated.
     let functions = call.node.functions();
     let confirm = async {
         match functions.read().await {

@@ -137,7 +137,7 @@ fn check_access(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
 }
 
 /// Checks that the user may change the libraries of `namespace`. It must have access to every namespace
-/// that uses them, because a function runs with the permissions of the user who calls it.
+/// that uses them, because a function runs with the permissions of its caller.
 fn check_ownership(call: &Call<'_>, namespace: NamespaceId) -> Result<(), Value> {
     let is_held =
         |own: BTreeSet<NamespaceId>| owner_of(namespace) != DEFAULT_NAMESPACE && own.contains(&namespace);

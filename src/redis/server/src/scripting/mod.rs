@@ -10,7 +10,7 @@
 //! A script takes effect atomically, and at most once even if the leader fails. A script that raises an
 //! error changes nothing. One that returns an error as its reply keeps its writes.
 //!
-//! `commands` turns a client's commands into a job, and `forward` may send that to the leader. The
+//! `commands` converts a client's commands into a job, and `forward` may send that to the leader. The
 //! `scheduler` queues and retries jobs, and `execute` runs them on the `thread_pool` against an `overlay`.
 
 pub(crate) mod commands;

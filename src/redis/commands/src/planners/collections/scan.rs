@@ -38,7 +38,7 @@ fn scan(name: &str, step: usize, context: &Context, args: &[Bytes]) -> PlanResul
         Ok(options) => options,
         // Redis looks up the key before it parses the options.
         Err(error) => {
-            // This call, with a dummy cursor and count, is never executed. It only tells the expected type.
+            // This call, with a dummy cursor and count, is never executed. It only states the expected type.
             let kind = call(name, vec!["0".into(), "1".into()])?.command.kind().name();
             return Ok(read_metadata(key, move |_, entry, _| match type_of(entry.as_ref()) {
                 "none" => Value::Array(vec![Value::text("0"), Value::Array(Vec::new())]),

@@ -25,7 +25,7 @@ use crate::limits::{
 /// Arguments up to this length, in bytes, are copied out of the buffer while their command is incomplete.
 /// Otherwise each of them could keep another buffer alive.
 const COPIED_BYTES_MAX: usize = 512;
-/// A client may announce many arguments without sending them, so room is reserved for at most this many.
+/// A client may announce many arguments without sending them, so capacity is reserved for at most this many.
 const PREALLOCATED_ARGUMENTS_MAX: usize = 1024;
 /// The length of `\r\n`.
 const LINE_END: usize = 2;
