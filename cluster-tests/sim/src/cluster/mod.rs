@@ -58,9 +58,6 @@ pub(crate) struct Cluster {
     pub(crate) exited: Vec<(u64, String)>,
     /// Whether clients issue new requests.
     pub(crate) clients_active: bool,
-    /// The sum of all suspends, in ns. A simulated suspend takes no true time, so a machine's boot clock can
-    /// be this far ahead of the others.
-    pub(crate) suspended_ns: u64,
     /// The directory that contains the nodes' identity files.
     dir: String,
     /// The most groups that the faults may have added. Their ids follow those of the plan.
@@ -89,7 +86,6 @@ impl Cluster {
             unreachable: Vec::new(),
             exited: Vec::new(),
             clients_active: true,
-            suspended_ns: 0,
             dir: dir.display().to_string(),
             added_groups: 0,
             random: seed.stream("schedule"),

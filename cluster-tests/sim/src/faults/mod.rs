@@ -241,11 +241,7 @@ impl Nemesis {
                 let large = random.random_range(-TEN_YEARS_MS..=TEN_YEARS_MS);
                 return machine.clock.jump(if random.random_bool(0.7) { small } else { large });
             }
-            Fault::Suspend => {
-                let suspended_ns = random.random_range(0..=5 * SECOND);
-                cluster.suspended_ns += suspended_ns;
-                return machine.clock.suspend(suspended_ns);
-            }
+            Fault::Suspend => return machine.clock.suspend(random.random_range(0..=5 * SECOND)),
             Fault::FailedSync => {
                 let fault = DiskFault::Fail(std::io::ErrorKind::Other);
                 return machine.disk.fault_at(random.random_range(0..=20), fault);

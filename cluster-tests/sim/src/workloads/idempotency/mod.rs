@@ -184,11 +184,7 @@ impl IdempotencyWorkload {
     /// Checks that a node executes a new request in the slot of the key `name`. The request is valid until
     /// shortly after the node's cluster time, which is the replicated clock of the meta group.
     fn check_accepts(&mut self, sim: &mut Simulation, node: u64, name: &str) -> Result<(), Violation> {
-        // A node whose boot clock has jumped in a suspend overestimates the cluster time. The groups
-        // remember the times that its requests have stated, and refuse earlier ones
-        // (`docs/reference/limitations.md`).
-        let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS + sim.cluster.suspended_ns;
-
+        let until_ns = sim.cluster.now_ns + ACCEPTS_WITHIN_NS;
         loop {
             let request = Arc::new(generator::probe(self.requests.len(), name));
             if let Some(machine) = sim.cluster.machines.get(&node) {
