@@ -438,8 +438,7 @@ impl SharedLog {
         self.inner.shared.supply.full()
     }
 
-    /// Writes all queued operations and stops the log. Later operations fail. Only the first caller waits
-    /// for the writer thread, so a concurrent call may return before the queue is written.
+    /// Writes all queued operations and stops the log. Later operations fail.
     ///
     /// # Errors
     ///
@@ -473,7 +472,11 @@ impl Inner {
     fn close(&self) {
         self.shared.memory.lock().closing = true;
         self.shared.work.notify_one();
-        let Some(thread) = self.thread.lock().take() else { return };
+
+        // The lock is kept during the join, so that a concurrent call also waits until the queue is written.
+        let mut writer = self.thread.lock();
+        let Some(thread) = writer.take() else { return };
+
         // A callback may drop the last handle on the very thread that this would join.
         if thread.thread().id() != std::thread::current().id() {
             // `join` fails only if the thread panicked, and the panic hook has reported that.

@@ -90,6 +90,32 @@ async fn close_writes_everything_and_rejects_new_operations() {
     assert_eq!((stats.entries, stats.first_index, stats.last_index), (10, Some(0), Some(9)));
 }
 
+/// Regression test: only the first of two concurrent calls waited for the writer thread.
+#[tokio::test]
+async fn concurrent_closes_both_wait_for_the_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path());
+
+    // The callback runs on the writer thread, and computes for a while, so that both calls begin before it
+    // ends.
+    let is_written = Arc::new(std::sync::OnceLock::new());
+    let written = Arc::clone(&is_written);
+    let callback = move |_| {
+        std::hint::black_box((0..20_000_000u64).fold(0, u64::wrapping_add));
+        written.set(()).unwrap();
+    };
+    log.append(1, vec![entry(0, 10)], Box::new(callback)).await.unwrap();
+
+    std::thread::scope(|scope| {
+        for _ in 0..2 {
+            scope.spawn(|| {
+                log.close().unwrap();
+                assert!(is_written.get().is_some());
+            });
+        }
+    });
+}
+
 #[test]
 fn a_directory_is_opened_once() {
     let dir = tempfile::tempdir().unwrap();
